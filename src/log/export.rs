@@ -4,25 +4,42 @@
 //! truncated, compacted, moved or deleted during it. A step counts only if [`Log::is_export_current`] holds both before
 //! and after it.
 
+use std::collections::VecDeque;
+
 use super::recovery::snapshot::decode;
 use super::segment::dir::{FileKind, SegmentDir};
 use super::{ColdRead, EpochStart, Log, LogError, ProducerEntry, ReadRequest};
 use crate::base::clock::WallMillis;
-use crate::base::ids::Offset;
+use crate::base::ids::{LeaderEpoch, Offset};
+use crate::record::BatchHeader;
 
 /// How much one step reads, unless its first batch is larger.
 const STEP_BYTES: usize = if cfg!(test) { 200 } else { 1 << 20 };
 
 /// The part of one closed segment that is being exported.
+#[derive(Clone)]
 pub(crate) struct LogExport {
     /// The first offset. It may be in the middle of a batch, or in a gap between two.
     pub from: Offset,
     pub end: Offset,
     /// The time from which the retention of the segment counts.
     pub retention_timestamp: WallMillis,
+    /// The log's leader epochs from `from` on, including those after `end`.
     epochs: Vec<EpochStart>,
     /// The result of `Log::count_rewrites` when the export began.
     rewrites: u64,
+}
+
+/// Collects the leader epochs of the exported batches, and compares them with the log's. A batch's checksum covers
+/// neither its epoch nor its base offset, and reads check only the offsets.
+pub(crate) struct ExportEpochs {
+    from: Offset,
+    /// The log's epochs that begin after the batches so far.
+    later: VecDeque<EpochStart>,
+    /// Whether the batches have reached the log's first epoch. A crash or a lost checkpoint can lower the log start
+    /// below that epoch, and only the batches then know the earlier ones.
+    has_reached_first: bool,
+    found: Vec<EpochStart>,
 }
 
 /// A search for the producer snapshot from which to replay, which a worker runs without holding the log's mutex.
@@ -46,8 +63,7 @@ impl Log {
         let Some(end) = self.segments.get(index + 1).map(|next| next.base()).filter(|end| *end <= bound) else {
             return Ok(None);
         };
-        let mut epochs = self.epochs_from(from);
-        epochs.retain(|entry| entry.start < end);
+        let epochs = self.epochs_from(from);
         let retention_timestamp = self.segments[index].newest_timestamp();
         Ok(Some(LogExport { from, end, retention_timestamp, epochs, rewrites: self.count_rewrites() }))
     }
@@ -75,12 +91,37 @@ impl Log {
 }
 
 impl LogExport {
-    /// Returns the leader epochs of the exported records. `base` is the first offset or, if a batch begins before that,
-    /// the offset of that batch.
-    pub(crate) fn epochs(&self, base: Offset) -> Vec<EpochStart> {
-        // The log moves the start of its first epoch up to the log start, even into the middle of a batch.
-        let start_of = |entry: &EpochStart| if entry.start <= self.from { base } else { entry.start };
-        self.epochs.iter().map(|entry| EpochStart { epoch: entry.epoch, start: start_of(entry) }).collect()
+    /// Begins one pass over the batches.
+    pub(crate) fn begin_epochs(&self) -> ExportEpochs {
+        ExportEpochs { from: self.from, later: self.epochs.clone().into(), has_reached_first: false, found: Vec::new() }
+    }
+}
+
+impl ExportEpochs {
+    /// Takes the next batch, and returns whether its epoch is the right one. Ignores a batch that is not exported.
+    pub(crate) fn add_batch(&mut self, header: &BatchHeader) -> bool {
+        if header.next_offset() <= self.from {
+            return true;
+        }
+        while let Some(entry) = self.later.pop_front_if(|entry| entry.start < header.next_offset()) {
+            // The log moves the start of its first epoch up to the log start, even into the middle of a batch.
+            self.begin(entry.epoch, entry.start.max(self.from).min(header.base_offset));
+            self.has_reached_first = true;
+        }
+        if !self.has_reached_first && self.later.front().is_none_or(|first| header.leader_epoch <= first.epoch) {
+            self.begin(header.leader_epoch, header.base_offset);
+        }
+        self.found.last().is_some_and(|last| last.epoch == header.leader_epoch)
+    }
+
+    fn begin(&mut self, epoch: LeaderEpoch, start: Offset) {
+        if self.found.last().is_none_or(|last| epoch > last.epoch) {
+            self.found.push(EpochStart { epoch, start });
+        }
+    }
+
+    pub(crate) fn finish(self) -> Vec<EpochStart> {
+        self.found
     }
 }
 
@@ -104,10 +145,10 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::base::ids::{LeaderEpoch, PartitionIndex, TopicId, Uuid};
+    use crate::base::ids::{PartitionIndex, ProducerId, TopicId, Uuid};
     use crate::base::tests::memory_disk::MemoryDisk;
     use crate::log::{LogOptions, Manifest};
-    use crate::record::{Batch, BatchBuilder, check};
+    use crate::record::{AbortedTransaction, Batch, BatchBuilder, check};
 
     const NOW: WallMillis = WallMillis(1_000);
     const NO_BOUND: Offset = Offset(i64::MAX);
@@ -172,11 +213,46 @@ mod tests {
             let export = begin(&log, from);
             assert_eq!(read_all(&mut log, &export), bases, "from {from}");
         }
+    }
 
-        log.advance_log_start(Offset(3)).unwrap();
-        let epochs = begin(&log, 3).epochs(Offset(2));
-        let epochs: Vec<_> = epochs.iter().map(|entry| (entry.epoch.0, entry.start.0)).collect();
-        assert_eq!(epochs, [(1, 2), (2, 10)]);
+    #[test]
+    fn the_epochs_of_the_batches_must_agree_with_those_of_the_log() {
+        // The columns are the export's first offset, the start of the log's first epoch, the epochs in the batches at
+        // the offsets 0, 2 and 10, and the result.
+        let cases = [
+            (0, 0, [1, 1, 2], Some(vec![(1, 0), (2, 10)])),
+            (3, 3, [9, 1, 2], Some(vec![(1, 2), (2, 10)])),
+            (5, 0, [1, 1, 2], Some(vec![(1, 5), (2, 10)])),
+            (0, 0, [1, 2, 2], None),
+            (0, 0, [1, 1, 1], None),
+            (0, 3, [1, 1, 2], Some(vec![(1, 0), (2, 10)])),
+            (0, 21, [1, 1, 2], Some(vec![(1, 0), (2, 10)])),
+            (0, 21, [2, 1, 2], None),
+            (0, 21, [1, 1, 4], None),
+        ];
+        for (from, first_start, in_batches, expected) in cases {
+            let (_, mut log) = create_log();
+            log.epochs.truncate_start(Offset(first_start));
+            let mut epochs = begin(&log, from).begin_epochs();
+            let mut batches = [0, 2, 10].into_iter().zip(in_batches).map(|(base, epoch)| batch(base, epoch));
+            let is_intact = batches.all(|batch| epochs.add_batch(batch.header()));
+            let found: Vec<_> = epochs.finish().iter().map(|entry| (entry.epoch.0, entry.start.0)).collect();
+            assert_eq!(is_intact.then_some(found), expected, "{in_batches:?} from {from}, known from {first_start}");
+        }
+    }
+
+    #[test]
+    fn a_limited_search_ends_after_a_marker_and_has_every_transaction_that_began_before() {
+        let (_, mut log) = create_log();
+        for (producer, offsets) in [(1, [0, 2, 1]), (2, [1, 11, 12]), (3, [12, 20, 21])] {
+            let [first, last, last_stable] = offsets.map(Offset);
+            log.add_aborted(AbortedTransaction { producer: ProducerId(producer), first, last, last_stable }).unwrap();
+        }
+        let search = log.search_aborted(Offset(0), Offset(21)).unwrap();
+        for (limit, count, end) in [(1, 2, 3), (2, 2, 12), (3, 3, 21), (4, 3, 21)] {
+            let (found, until) = search.run_limited(Offset(21), limit).unwrap();
+            assert_eq!((found.len(), until.0), (count, end), "limit {limit}");
+        }
     }
 
     #[test]

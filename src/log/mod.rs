@@ -98,7 +98,7 @@ pub use copy::LogCopy;
 pub(crate) use copy::LogFiles;
 
 mod export;
-pub(crate) use export::LogExport;
+pub(crate) use export::{ExportEpochs, LogExport};
 
 mod checkpoint;
 

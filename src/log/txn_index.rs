@@ -239,11 +239,24 @@ impl AbortedSearch {
 
     /// Returns the aborted transactions that may overlap the fetched records below `until`, sorted by marker offset.
     pub fn run(&self, until: Offset) -> Result<Vec<AbortedTransaction>, LogError> {
-        let Some(dir) = &self.dir else { return Ok(Vec::new()) };
+        self.run_limited(until, usize::MAX).map(|(found, _)| found)
+    }
+
+    /// Like `run`, but lowers `until` to the offset after the `limit`th marker, and returns it too. The transactions
+    /// that are open at that offset come on top of the limit.
+    pub(crate) fn run_limited(
+        &self,
+        mut until: Offset,
+        limit: usize,
+    ) -> Result<(Vec<AbortedTransaction>, Offset), LogError> {
+        let Some(dir) = &self.dir else { return Ok((Vec::new(), until)) };
         let mut found = Vec::new();
         let mut visit = |transaction: AbortedTransaction| {
             if transaction.last >= self.from && transaction.first < until {
                 found.push(transaction);
+                if found.len() == limit {
+                    until = until.min(transaction.last.plus(1));
+                }
             }
             transaction.last_stable < until
         };
@@ -260,7 +273,7 @@ impl AbortedSearch {
                 break;
             }
         }
-        Ok(found)
+        Ok((found, until))
     }
 }
 

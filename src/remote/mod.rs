@@ -27,8 +27,8 @@
 //!   controller changes it only for the current leader in its leader epoch, and only if the attempt was built on the
 //!   current version.
 //! - **T3.** A remote segment continues the previous one, or begins at the batch that holds the start if that has
-//!   passed the remote end. It ends where a closed local segment ends, at or below the last stable offset. Its summary
-//!   has every aborted transaction that overlaps it.
+//!   passed the remote end. It ends where a closed local segment ends, which must be at or below the last stable
+//!   offset, or earlier if it has very many aborted transactions. Its summary has every one that overlaps it.
 //! - **T4.** A partition is *tiered* if its topic has `remote.storage.enable=true`, or if it has a `RemoteLog` that is
 //!   not removed. Its start then moves only through the metadata, which needs no access to the store. Only the leader
 //!   moves the local start, and followers follow it. It moves it up to the start or, for local retention, to the end

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::log::{EpochStart, Log, LogError, LogExport, LogSlice, ProducerEntry, ProducerVisitor};
+use crate::log::{EpochStart, ExportEpochs, Log, LogError, LogExport, LogSlice, ProducerEntry, ProducerVisitor};
 use crate::metadata::remote::UploadId;
 use crate::partition::state::{Partition, PartitionInner};
 use crate::partition::{NotLeaderReason, PartitionError, ProducerLoader};
@@ -21,6 +21,9 @@ use crate::remote::{RemoteAccess, RemoteError, RemoteSegment, SegmentWriter};
 
 /// How long an export waits for one read. An upload whose disk hangs must make room for those of other disks.
 const DISK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The number of abort markers after which a remote segment ends. Its summary must fit in a reader's memory.
+const MAX_ABORTS: usize = 250_000;
 
 /// The reason why a segment was not uploaded. Objects that were already written are garbage (T9).
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
@@ -48,6 +51,7 @@ struct Source {
 /// The progress of the first pass.
 struct Scan {
     position: Offset,
+    epochs: ExportEpochs,
     producers: ProducerLoader,
     /// The offset of the snapshot that `producers` started with.
     replay_from: Offset,
@@ -83,7 +87,7 @@ impl Partition {
 }
 
 impl SegmentExport {
-    /// Returns the offset at which the remote segment will end.
+    /// Returns the offset at which the remote segment will end, unless it has too many aborted transactions.
     pub fn end(&self) -> Offset {
         self.0.range.end
     }
@@ -94,16 +98,31 @@ impl SegmentExport {
         access: &RemoteAccess,
         id: UploadId,
     ) -> Result<(RemoteSegment, Vec<EpochStart>), ExportError> {
+        let (aborted, end) = self.on_worker(Source::find_aborted).await?;
+        let mut range = self.0.range.clone();
+        range.end = end;
+        let export = Self(Arc::new(Source { partition: Arc::clone(&self.0.partition), epoch: self.0.epoch, range }));
+        export.write(access, id, aborted).await
+    }
+
+    async fn write(
+        &self,
+        access: &RemoteAccess,
+        id: UploadId,
+        aborted: Vec<AbortedTransaction>,
+    ) -> Result<(RemoteSegment, Vec<EpochStart>), ExportError> {
         let bucket = access.bucket()?;
         let range = &self.0.range;
-        let aborted = self.on_worker(Source::find_aborted).await?;
         let (base, producers) = self.scan().await?;
 
         let partition = &self.0.partition;
         let mut writer = SegmentWriter::new(&bucket, (partition.topic, partition.index), id, base);
         let mut position = range.from;
+        let mut epochs = range.begin_epochs();
         while position < range.end {
-            let (slice, _) = self.on_worker(move |source| source.read(position)).await?;
+            let read = move |source: &Source| source.read(position, &mut epochs).map(|(slice, _)| (slice, epochs));
+            let (slice, extended) = self.on_worker(read).await?;
+            epochs = extended;
             position = slice.next;
             access.copy_rate.acquire(slice.size as u64).await;
             for batches in slice.parts {
@@ -112,7 +131,7 @@ impl SegmentExport {
         }
 
         let segment = writer.finish(range.end, range.retention_timestamp, aborted, &producers).await?;
-        Ok((segment, range.epochs(base)))
+        Ok((segment, epochs.finish()))
     }
 
     /// Runs the first pass. Returns the base of the remote segment, and the producer state at its end.
@@ -136,11 +155,13 @@ impl SegmentExport {
 }
 
 impl Source {
-    /// Every transaction that overlaps the segment has ended, because the segment is below the last stable offset.
-    fn find_aborted(&self) -> Result<Vec<AbortedTransaction>, ExportError> {
+    /// Returns the aborted transactions and the end of the remote segment. Every transaction that overlaps it has
+    /// ended, because it is below the last stable offset.
+    fn find_aborted(&self) -> Result<(Vec<AbortedTransaction>, Offset), ExportError> {
         let LogExport { from, end, .. } = self.range;
-        let (aborted, _) = self.step(from, |log| log.search_aborted(from, end), |search| search.run(end))?;
-        Ok(aborted)
+        let (found, _) =
+            self.step(from, |log| log.search_aborted(from, end), |search| search.run_limited(end, MAX_ABORTS))?;
+        Ok(found)
     }
 
     /// The snapshot at the segment's end is often missing, because only the first append after a roll writes it.
@@ -154,11 +175,12 @@ impl Source {
             Some(entries) => producers.visit_snapshot(replay_from, entries),
             None => producers.visit_log_start(replay_from),
         }
-        Ok(Box::new(Scan { position: replay_from.min(from), producers, replay_from, base: from }))
+        let epochs = self.range.begin_epochs();
+        Ok(Box::new(Scan { position: replay_from.min(from), epochs, producers, replay_from, base: from }))
     }
 
     fn continue_scan(&self, mut scan: Box<Scan>) -> Result<Box<Scan>, ExportError> {
-        let (slice, batches) = self.read(scan.position)?;
+        let (slice, batches) = self.read(scan.position, &mut scan.epochs)?;
         for batch in &batches {
             let header = batch.header();
             if header.next_offset() > scan.replay_from {
@@ -173,12 +195,19 @@ impl Source {
     }
 
     /// Reads and verifies at least one batch, from the one that holds or follows `position`.
-    fn read(&self, position: Offset) -> Result<(LogSlice, Vec<Batch>), ExportError> {
+    fn read(&self, position: Offset, epochs: &mut ExportEpochs) -> Result<(LogSlice, Vec<Batch>), ExportError> {
         let (slice, version) =
             self.step(position, |log| log.read_for_export(&self.range, position), |read| read.run())?;
         let batches = self.partition.verify_batches(version, &slice)?;
         if slice.next <= position {
             return Err(PartitionError::Storage(format!("a read at offset {position} returned no batch")).into());
+        }
+        for header in batches.iter().map(Batch::header) {
+            if !epochs.add_batch(header) {
+                let reason = format!("the batch at offset {} contradicts the log's leader epochs", header.base_offset);
+                self.partition.report_loss(&reason);
+                return Err(PartitionError::Storage(reason).into());
+            }
         }
         Ok((slice, batches))
     }
