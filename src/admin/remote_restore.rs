@@ -16,7 +16,8 @@ use crate::base::object_store::StoreUrl;
 use crate::grpc::admin::cluster_restore_server::ClusterRestore;
 use crate::grpc::admin::{RestoreClusterReply, RestoreClusterRequest, RestoreProgress, RestoreReport};
 use crate::grpc::{ResponseStream, join_hints};
-use crate::server::remote::restore_cluster;
+use crate::server::http_auth::Caller;
+use crate::server::remote::{RestoreAudit, restore_audited};
 
 /// The time between two messages. They also show the caller that the node is alive.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -44,6 +45,8 @@ impl ClusterRestore for ClusterRestoreService {
     ) -> Result<Response<ResponseStream<RestoreClusterReply>>, Status> {
         let broker = self.node.broker()?.clone();
         let origin = origin(&request, "ClusterRestore/Run");
+        let caller = Caller::of(&request)?;
+        let audit = RestoreAudit::new(&self.node.security()?.audit, &caller.principal, caller.address.ip());
         let request = request.into_inner();
         if request.url.len() > MAX_URL_BYTES {
             return Err(Status::invalid_argument(format!("the URL is longer than {MAX_URL_BYTES} bytes")));
@@ -55,7 +58,7 @@ impl ClusterRestore for ClusterRestoreService {
         let (sender, progress) = watch::channel(RestoreProgress::default());
         let restore: BoxFuture<'static, Result<RestoreReport, HintedError>> = Box::pin(async move {
             let _permit = permit;
-            restore_cluster(&broker, request, origin, sender).await
+            Box::pin(restore_audited(&broker, request, origin, sender, audit)).await
         });
         let replies = stream::unfold(Some((restore, progress)), |running| async move {
             let (mut restore, progress) = running?;

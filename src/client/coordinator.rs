@@ -25,7 +25,7 @@ use crate::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use crate::kafka_wire::messages::offset_fetch::{
-    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponseGroup,
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponseGroup,
 };
 use crate::kafka_wire::messages::share_group_describe::ShareGroupDescribeRequest;
 use crate::kafka_wire::{ErrorCode, Request, Text};
@@ -38,9 +38,6 @@ const MAX_TOPIC_NAME_VERSION: i16 = 9;
 
 /// The maximum number of groups to describe in one request.
 const MAX_DESCRIBE_GROUPS: usize = 1000;
-
-/// The offsets that `commit_missing` sends in one request. They fit in one batch even with the longest metadata.
-const MAX_COMMITTED_AT_ONCE: usize = 100;
 
 /// A connection to a group or transaction coordinator.
 pub(crate) struct Coordinator(pub(super) BrokerConnection);
@@ -244,65 +241,12 @@ impl Coordinator {
             partitions: partitions.into_iter().map(partition).collect(),
             ..Default::default()
         };
-        self.send_commit(group, by_topic(offsets).into_iter().map(topic).collect()).await
-    }
-
-    async fn send_commit(&self, group: &Text, topics: Vec<OffsetCommitRequestTopic>) -> Result<(), ClientError> {
+        let topics = by_topic(offsets).into_iter().map(topic).collect();
         let request = OffsetCommitRequest { group_id: group.clone(), topics, ..Default::default() };
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let response = self.0.send_up_to(MAX_TOPIC_NAME_VERSION, &request, deadline)?.recv().await?;
         let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
         partitions.try_for_each(|partition| check_code(group, partition.error_code))
-    }
-
-    /// Like `commit`, but with metadata, and only in the partitions in which the group has no offset, not even in an
-    /// open transaction. A commit between that check and the write is replaced, unless it is from a member.
-    pub async fn commit_missing(
-        &self,
-        group: &Text,
-        offsets: &BTreeMap<TopicPartition, (Offset, Text)>,
-    ) -> Result<(), ClientError> {
-        for (name, wanted) in by_topic(offsets.clone()) {
-            for chunk in wanted.chunks(MAX_COMMITTED_AT_ONCE) {
-                let unset = self.find_unset(group, &name, chunk.iter().map(|(index, _)| *index).collect()).await?;
-                let mut partitions = Vec::new();
-                for (index, (offset, metadata)) in chunk.iter().filter(|(index, _)| unset.contains(index)) {
-                    partitions.push(OffsetCommitRequestPartition {
-                        partition_index: *index,
-                        committed_offset: offset.0,
-                        committed_metadata: Some(metadata.clone()),
-                        ..Default::default()
-                    });
-                }
-                if !partitions.is_empty() {
-                    let topic = OffsetCommitRequestTopic { name: name.clone(), partitions, ..Default::default() };
-                    self.send_commit(group, vec![topic]).await?;
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// Returns those of a topic's partitions in which a group has neither a committed nor a pending offset.
-    async fn find_unset(&self, group: &Text, topic: &Text, indexes: Vec<i32>) -> Result<Vec<i32>, ClientError> {
-        let topic = OffsetFetchRequestTopics { name: topic.clone(), partition_indexes: indexes, ..Default::default() };
-        let query =
-            OffsetFetchRequestGroup { group_id: group.clone(), topics: Some(vec![topic]), ..Default::default() };
-        let request = OffsetFetchRequest { groups: vec![query], require_stable: true, ..Default::default() };
-        let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let mut response = self.0.send_up_to(MAX_TOPIC_NAME_VERSION, &request, deadline)?.recv().await?;
-        let fetched = response.groups.pop().ok_or(ClientError::NoResponse)?;
-        check_code(group, fetched.error_code)?;
-
-        let mut unset = Vec::new();
-        let partitions = fetched.topics.iter().flat_map(|topic| &topic.partitions);
-        for partition in partitions.filter(|partition| partition.error_code != ErrorCode::UnstableOffsetCommit) {
-            check_code(group, partition.error_code)?;
-            if partition.committed_offset < 0 {
-                unset.push(partition.partition_index);
-            }
-        }
-        Ok(unset)
     }
 
     /// Sets the start offsets of a share group that has no members.

@@ -129,6 +129,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         | Command::ReportRemoteWitness { .. }
         | Command::ForgetRemoteTopics { .. }
         | Command::TakeRemoteStore { .. }
+        | Command::SkipSchemaIds { .. }
         | Command::RestoreRemoteTopic { .. } => Request::Remote(remote::encode_command(command)?),
     })
 }

@@ -159,6 +159,7 @@ impl CommandSize {
             | Command::ReportRemoteWitness { .. }
             | Command::ForgetRemoteTopics { .. }
             | Command::TakeRemoteStore { .. }
+            | Command::SkipSchemaIds { .. }
             | Command::CreateCluster(_)
             | Command::Activate { .. }
             | Command::AllocateNodeId { .. }

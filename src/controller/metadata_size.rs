@@ -131,6 +131,7 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         | Command::ReportRemoteWitness { .. }
         | Command::ForgetRemoteTopics { .. }
         | Command::TakeRemoteStore { .. }
+        | Command::SkipSchemaIds { .. }
         | Command::SetSecurityStage(_)
         | Command::DeleteAcls(_)
         | Command::DeleteTopics(_)

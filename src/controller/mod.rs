@@ -345,6 +345,10 @@ pub enum Command {
         configs: BTreeMap<String, String>,
         partitions: Vec<Option<RemoteLog>>,
     },
+    /// Orders the schema registry to skip the ids that a lost cluster may have assigned after its last backup.
+    SkipSchemaIds {
+        token: u64,
+    },
 }
 
 impl Command {
@@ -509,6 +513,7 @@ fn dispatch_after_bootstrap(draft: &mut Draft<'_>, command: &Command) -> Result<
         | Command::ReportRemoteWitness { .. }
         | Command::ForgetRemoteTopics { .. }
         | Command::TakeRemoteStore { .. }
+        | Command::SkipSchemaIds { .. }
         | Command::RestoreRemoteTopic { .. } => dispatch_remote(draft, command).map(|()| Reply::Done),
     }
 }
@@ -560,6 +565,7 @@ fn dispatch_remote(draft: &mut Draft<'_>, command: &Command) -> Result<(), Rejec
         Command::RestoreRemoteTopic { name, id, configs, partitions } => {
             remote::restore_topic(draft, name, *id, configs, partitions)?;
         }
+        Command::SkipSchemaIds { token } => schema_registry::skip_ids_once(draft, *token),
         _ => unreachable!("the command should concern tiered storage"),
     }
     Ok(())

@@ -77,6 +77,7 @@ impl Command {
             | Self::FollowSource { .. }
             | Self::TakeRemoteStore { .. }
             | Self::RestoreRemoteTopic { .. }
+            | Self::SkipSchemaIds { .. }
             | Self::SyncMirror { .. } => Priority::User,
         }
     }

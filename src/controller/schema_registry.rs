@@ -130,6 +130,13 @@ pub(super) fn skip_ids(draft: &mut Draft<'_>) {
     draft.record(MetadataRecord::SchemaIdsSkipped { token: random as u64 });
 }
 
+/// Like `skip_ids`, for a command that may be repeated.
+pub(super) fn skip_ids_once(draft: &mut Draft<'_>, token: u64) {
+    if draft.image().cluster().schema_id_skip != Some(token) {
+        draft.record(MetadataRecord::SchemaIdsSkipped { token });
+    }
+}
+
 /// Fails if the topic is the registry's, and a pinned setting would get another value or lose its override.
 pub(super) fn check_setting(image: &Image, topic: &str, key: &str, value: Option<&str>) -> Result<(), Rejection> {
     let is_pinned = image.is_schema_registry_topic(topic) && PINNED_KEYS.contains(&key);

@@ -52,6 +52,7 @@ pub(super) fn encode_command(command: &Command) -> Option<proto::RemoteCommand> 
                 partitions: partitions.collect(),
             })
         }
+        Command::SkipSchemaIds { token } => Action::SkipSchemaIds(*token),
         _ => return None,
     };
     Some(proto::RemoteCommand { action: Some(action) })
@@ -82,6 +83,7 @@ pub(super) fn decode_command(command: proto::RemoteCommand) -> Result<Command, M
         Action::TakeStore(it) => {
             Command::TakeRemoteStore { node: NodeId(it.node_id), number: it.number, token: it.token }
         }
+        Action::SkipSchemaIds(token) => Command::SkipSchemaIds { token },
         Action::RestoreTopic(it) => Command::RestoreRemoteTopic {
             id: decode_topic_id(&it.topic_id)?,
             name: it.name,

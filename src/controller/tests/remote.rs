@@ -428,6 +428,13 @@ fn a_topic_from_a_backup_continues_above_its_remote_epochs() {
 }
 
 #[test]
+fn a_restore_can_order_the_registry_to_skip_ids() {
+    let mut site = Site::new();
+    site.apply(&Command::SkipSchemaIds { token: 7 });
+    assert_eq!(site.world.image.cluster().schema_id_skip, Some(7));
+}
+
+#[test]
 fn full_metadata_stops_restores_but_no_uploads() {
     let mut site = Site::new();
     let orders = site.create("orders", &[ENABLE]);

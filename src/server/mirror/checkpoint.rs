@@ -16,6 +16,7 @@
 //! - `reading.rs` defines a checkpoint, and `rules.rs` and `promotion.rs` make all decisions about one.
 //! - `brokers.rs` and `groups.rs` read from the source. `reader.rs` offers their readings to backups.
 //! - `delivery.rs` sends the offsets to the group coordinators here, whose brokers pass them to `store.rs`.
+//!   `restored.rs` does both for the offsets of a backup.
 
 mod brokers;
 mod delivery;
@@ -24,6 +25,7 @@ mod messages;
 mod promotion;
 mod reader;
 mod reading;
+mod restored;
 mod rules;
 mod store;
 
@@ -54,6 +56,8 @@ use groups::{GroupQuery, read_groups};
 pub(super) use promotion::PromotionCheck;
 pub(crate) use reader::{ClusterReader, CommittedOffsets};
 use reading::{Checkpoint, Copies, Scope, SourceGroups};
+pub(crate) use restored::send_restored;
+pub(super) use restored::store_restored;
 use rules::{Outcomes, Verdict};
 pub(super) use store::store_offsets;
 

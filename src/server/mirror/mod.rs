@@ -58,7 +58,7 @@ mod source;
 mod supervisor;
 mod survey;
 
-pub(crate) use checkpoint::{ClusterReader, CommittedOffsets};
+pub(crate) use checkpoint::{ClusterReader, CommittedOffsets, send_restored};
 pub use coordinator::Coordinators;
 pub(crate) use coordinator::find_coordinator;
 pub(crate) use peer_service::create_peer_service;

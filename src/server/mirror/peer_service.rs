@@ -2,7 +2,7 @@
 
 use tonic::{Request, Response, Status};
 
-use super::checkpoint::store_offsets;
+use super::checkpoint::{store_offsets, store_restored};
 use super::peers::{PartitionCopy, decode_id};
 use super::service::MirrorService;
 use crate::base::ids::{Offset, PartitionIndex, TopicId};
@@ -83,5 +83,14 @@ impl MirrorPeer for MirrorPeerService {
         let request = request.into_inner();
         let broker = self.service_for(&request.cluster_id)?.broker();
         Ok(Response::new(Box::pin(store_offsets(broker, request)).await))
+    }
+
+    async fn restore_offsets(
+        &self,
+        request: Request<CopyOffsetsRequest>,
+    ) -> Result<Response<CopyOffsetsReply>, Status> {
+        let request = request.into_inner();
+        let broker = self.service_for(&request.cluster_id)?.broker();
+        Ok(Response::new(Box::pin(store_restored(broker, request)).await))
     }
 }

@@ -21,7 +21,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use tracing::debug;
 
-use self::contents::{Backup, Catalog, Cleanup};
+use self::contents::{Backup, Catalog, Cleanup, Protection};
 use self::files::{BACKUPS_PREFIX, BackupFile};
 use self::local_client::connect_locally;
 use self::offsets::OffsetTracker;
@@ -104,7 +104,8 @@ impl State {
             let damaged = || HintedError::new(format!("the backup {} is damaged", newest.name));
             return self.newest.as_ref().map(|_| ()).ok_or_else(damaged);
         }
-        let catalog = Catalog::of(image, &|topic| Cleanup::resolve(broker, image, topic))?;
+        let mut catalog = Catalog::of(image, &|topic| Cleanup::resolve(broker, image, topic))?;
+        catalog.protection = Protection::resolve(broker, image);
 
         let cluster = connect_locally(broker);
         let updated = timeout(OFFSETS_TIMEOUT, Box::pin(self.offsets.update(broker, &cluster, image))).await;

@@ -23,4 +23,5 @@ pub use backup::BackupStatus;
 pub use check::{PartitionCheck, Problem, check_partition, check_with_progress, find_unknown};
 pub use keeper::{KeeperStatus, RemoteService};
 pub use restore::restore_cluster;
+pub(crate) use restore::{RestoreAudit, restore_audited};
 pub use round::{take_store, validate_take};

@@ -8,11 +8,15 @@
 //! depends on it. Every step only adds what this cluster lacks, so a restore can stop anywhere and be repeated.
 //!
 //! - `source.rs` finds the backup, and follows a source that is still running. `copy.rs` copies the records.
-//! - `plan.rs` makes the decisions, `apply.rs` changes the cluster, and `report.rs` tells the operator.
+//! - `plan.rs` decides about topics, settings and schemas, `access.rs` about ACLs, and `positions.rs` about offsets.
+//! - `apply.rs` changes the cluster, `audit.rs` records that, and `report.rs` describes the result.
 
+mod access;
 mod apply;
+mod audit;
 mod copy;
 mod plan;
+mod positions;
 mod report;
 mod source;
 #[cfg(test)]
@@ -27,16 +31,20 @@ use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use self::apply::Target;
+pub(crate) use self::audit::RestoreAudit;
 use self::copy::{CopiedLogs, Copier};
 use self::plan::Plan;
+use self::positions::{Needs, Ranges};
 use self::source::Source;
-use super::backup::contents::Cleanup;
+use super::backup::contents::{Cleanup, Protection};
 use crate::base::error::HintedError;
-use crate::base::ids::TopicId;
+use crate::base::ids::{Offset, TopicId};
 use crate::broker::Broker;
 use crate::grpc::admin::{RestoreClusterRequest, RestoreProgress, RestoreReport};
+use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
 use crate::remote::Bucket;
+use crate::server::audit::Outcome;
 use crate::server::lazy_reactor::LazyReactor;
 
 /// How long a restore waits for this cluster's own directory, which a new cluster creates just after it has started.
@@ -52,46 +60,73 @@ pub async fn restore_cluster(
     origin: RecordOrigin,
     progress: watch::Sender<RestoreProgress>,
 ) -> Result<RestoreReport, HintedError> {
+    restore_audited(broker, request, origin, progress, RestoreAudit::default()).await
+}
+
+/// Like [`restore_cluster`], and records the changes and the result in `audit`.
+pub(crate) async fn restore_audited(
+    broker: &Broker,
+    request: RestoreClusterRequest,
+    origin: RecordOrigin,
+    progress: watch::Sender<RestoreProgress>,
+    audit: RestoreAudit,
+) -> Result<RestoreReport, HintedError> {
+    let end = if request.validate_only { "end of the dry run" } else { "end of the restore" };
+    let attempt = audit.begin(vec![self::audit::on_cluster(end)]).await;
+
     let reactor = LazyReactor::background(broker.world(), "remote-restore");
     let broker = broker.clone();
-    let restore = move || async move { Ok(Box::pin(run(&broker, &request, &origin, &progress)).await) };
-    reactor.call(restore).await.map_err(|status| HintedError::new(status.message()))?
+    let audit = audit.clone();
+    let restore = move || async move {
+        let target = Target::new(&broker, &origin, &audit);
+        Ok(Box::pin(run(target, &request, &progress)).await)
+    };
+    let result = reactor.call(restore).await.map_err(|status| HintedError::new(status.message()))?;
+    attempt.finish(if result.is_ok() { Outcome::Ok } else { Outcome::Failed });
+    result
 }
 
 async fn run(
-    broker: &Broker,
+    mut target: Target<'_>,
     request: &RestoreClusterRequest,
-    origin: &RecordOrigin,
     progress: &watch::Sender<RestoreProgress>,
 ) -> Result<RestoreReport, HintedError> {
     let begin = |step: &str| progress.send_modify(|progress| step.clone_into(&mut progress.step));
     begin("reading the backup");
+    let broker = target.broker;
     let bucket = Box::pin(open_own_directory(broker)).await?;
     let world = broker.world();
     let source = Box::pin(Source::open(&*world.object_stores, &request.url, bucket.directory())).await?;
     let backup = Arc::clone(&source.first.backup);
+    let catalog = &backup.catalog;
 
     // Whatever can be refused is checked before the copy, which can take hours.
-    let mut target = Target::new(broker, origin);
     let image = target.current_image().await?;
-    let plan = Plan::new(&backup.catalog, &image, &request.skip_topics)?;
+    let protection = Protection::resolve(broker, &image);
+    access::check_protection(catalog.protection, protection)?;
+    let plan = Plan::new(catalog, &image, &request.skip_topics)?;
+    let mut acls = access::plan_access(catalog, &plan, &image, protection)?;
     let restores_schemas = Box::pin(target.check_schemas(&backup.schemas, &plan)).await?;
     Box::pin(restore_topics(&target, &source, &plan, None)).await?;
+    let mut offsets = Box::pin(source.choose_offsets(&bucket, plan.is_resumed, false)).await?;
 
-    let offsets;
-    if request.validate_only {
-        offsets = Box::pin(source.choose_offsets(&bucket, plan.is_resumed, false)).await?;
-    } else {
+    if !request.validate_only {
         begin("copying records");
-        let copier = Copier { source: &source, target: &bucket, index: image.applied(), progress };
+        let needs = positions::list_needs(catalog, &plan, offsets.as_deref());
+        let copier = Copier { source: &source, target: &bucket, index: image.applied(), needs: &needs, progress };
         let logs = Box::pin(copier.copy_topics(&plan.list_new_tiered(), world.entropy.next_u64())).await?;
         Box::pin(open_own_directory(broker)).await?; // T7: the copies must be where the brokers will look
+
+        // The cluster may have been locked during the copy.
+        let image = target.current_image().await?;
+        acls = access::plan_access(catalog, &plan, &image, Protection::resolve(broker, &image))?;
 
         // These come before the first topic, so a repeated restore must not bring back what was removed here since.
         if !plan.is_resumed {
             begin("restoring settings, quotas and ACLs");
-            Box::pin(target.restore_settings(&backup.catalog)).await?;
-            Box::pin(target.restore_access(&backup.catalog)).await?;
+            Box::pin(target.restore_settings(catalog)).await?;
+            Box::pin(target.restore_access(catalog, &acls.acls)).await?;
+            Box::pin(target.skip_schema_ids()).await?;
         }
         if restores_schemas {
             // A running source may have supplied later records than those of the first backup, which need its schemas.
@@ -100,22 +135,44 @@ async fn run(
         }
 
         begin("creating topics");
-        offsets = Box::pin(source.choose_offsets(&bucket, plan.is_resumed, true)).await?;
+        Box::pin(source.choose_offsets(&bucket, plan.is_resumed, true)).await?;
         Box::pin(restore_topics(&target, &source, &plan, Some(&logs))).await?;
-        Box::pin(target.create_empty_topics(&backup.catalog, &plan)).await?;
+        Box::pin(target.create_empty_topics(catalog, &plan)).await?;
 
+        // A restore on another broker may have created some of the topics from an older backup.
+        offsets = Box::pin(source.choose_offsets(&bucket, true, false)).await?;
+    }
+
+    let needs = positions::list_needs(catalog, &plan, offsets.as_deref());
+    let image = target.current_image().await?;
+    let ranges = Box::pin(find_ranges(&source, &image, &needs)).await;
+    if !request.validate_only {
         begin("restoring offsets");
-        for (group, committed) in plan.list_offsets(&backup.catalog, offsets.as_deref()) {
-            Box::pin(target.restore_offsets(&group, &committed)).await?;
+        for position in positions::list_positions(offsets.as_deref(), &ranges) {
+            Box::pin(target.restore_offsets(&position.group)).await?;
         }
         info!(event = "remote.restored", source = source.directory(), "restored a cluster from its store");
     }
 
-    let mut report = report::describe(&backup, &plan, offsets.as_deref(), world.clock.now());
+    let mut report = report::describe(&backup, &plan, offsets.as_deref(), &ranges, world.clock.now());
     source.directory().clone_into(&mut report.directory);
-    report.warnings.extend(source.first.warning.clone());
-    report.missing.extend(target.missing);
+    report.warnings.extend(acls.warning.into_iter().chain(source.first.warning.clone()));
+    report.missing.extend(acls.missing.into_iter().chain(target.missing));
     Ok(report)
+}
+
+/// Returns the offsets that the partitions have here, or would have after a restore.
+async fn find_ranges(source: &Source, image: &Image, needs: &Needs) -> Ranges {
+    let mut ranges = Ranges::new();
+    for (&(topic, index), need) in needs {
+        let range = if image.topics().get(topic).is_some() {
+            image.remote().live_log(topic, index).map_or(Offset(0)..Offset(0), |log| log.start..log.end())
+        } else {
+            Box::pin(source.predict_range((topic, index), *need)).await
+        };
+        ranges.insert((topic, index), range);
+    }
+    ranges
 }
 
 /// Returns this cluster's directory, once this node may write to it.
@@ -153,7 +210,7 @@ async fn restore_topics(
     for id in plan.list_new_tiered() {
         let topic = &source.first.backup.catalog.topics[&id];
         let command = plan::build_restore(id, topic, defaults, logs.unwrap_or(&no_logs));
-        if let Err(rejection) = target.submit(&command.dry_run_if(logs.is_none())).await? {
+        if let Some(rejection) = target.submit(&command.dry_run_if(logs.is_none())).await? {
             let error = HintedError::new(format!("cannot create topic {}: {}", topic.name, rejection.message));
             return Err(error.with_hint(plan::skip_hint(&topic.name)));
         }

@@ -258,7 +258,7 @@ fn plan_changes(env: &Env<'_>, group: Option<&Group>, copy: &GroupCopy, last_com
     changes
 }
 
-fn build_value(env: &Env<'_>, copy: &OffsetCopy) -> OffsetCommitValue {
+pub(super) fn build_value(env: &Env<'_>, copy: &OffsetCopy) -> OffsetCommitValue {
     OffsetCommitValue {
         offset: copy.offset.0,
         // The source's epochs mean nothing here, and a consumer would take them for a truncation.

@@ -14,6 +14,7 @@ mod fetch;
 mod holds;
 mod keys;
 mod origin;
+mod restore;
 mod transaction;
 
 use std::collections::btree_map::Entry;

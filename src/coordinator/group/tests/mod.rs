@@ -15,6 +15,7 @@ mod migration;
 mod mixed;
 mod offsets;
 mod random;
+mod restored_offsets;
 mod restored_topics;
 mod steps;
 mod subscriptions;

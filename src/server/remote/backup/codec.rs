@@ -8,7 +8,9 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 
-use super::contents::{BackedUpList, BackedUpLog, BackedUpTopic, Backup, Catalog, Cleanup, Offsets, Settings};
+use super::contents::{
+    BackedUpList, BackedUpLog, BackedUpTopic, Backup, Catalog, Cleanup, Offsets, Protection, Settings, is_backed_up,
+};
 use crate::base::clock::WallMillis;
 use crate::base::data_format::DATA_FORMAT;
 use crate::base::error::HintedError;
@@ -16,12 +18,13 @@ use crate::base::ids::{ClusterId, MetadataIndex, Offset, PartitionIndex, TopicId
 use crate::coordinator::LogRecord;
 use crate::grpc::metadata as proto;
 use crate::kafka_wire::Text;
+use crate::metadata::configs::ConfigScope;
 use crate::metadata::mirror_codec::encode_id;
 use crate::metadata::remote::{Checksum, UploadId};
 use crate::metadata::security_codec::{
     decode_acl, decode_entity, decode_quota, encode_acl, encode_entity, encode_quota,
 };
-use crate::metadata::topics::check_name;
+use crate::metadata::topics::{INTERNAL_TOPICS, check_name};
 use crate::remote::PartitionKey;
 use proto::backed_up_setting::Owner;
 use proto::store_backup_entry::Entry;
@@ -45,11 +48,16 @@ pub(crate) fn encode(backup: &Backup) -> Result<Bytes, HintedError> {
         entries += 1;
         object.extend(proto::StoreBackupEntry { entry: Some(entry) }.encode_length_delimited_to_vec());
     };
+    let Protection { requires_login, checks_acls, enforces_acls, allows_if_no_acl } = backup.catalog.protection;
     add(Entry::Cluster(proto::BackedUpCluster {
         cluster_id: encode_id(backup.cluster.0),
         written_ms: backup.written_at.0,
         users: backup.catalog.users,
         mirrors: backup.catalog.mirrors,
+        requires_login,
+        checks_acls,
+        enforces_acls,
+        allows_if_no_acl,
     }));
     encode_catalog(&backup.catalog, &mut add);
     for record in backup.schemas.iter() {
@@ -141,6 +149,12 @@ fn encode_offsets(offsets: &Offsets, add: &mut dyn FnMut(Entry)) {
     for (key, end) in &offsets.ends {
         add(Entry::End(encode(*key, *end, "")));
     }
+    for (key, start) in &offsets.starts {
+        add(Entry::Start(encode(*key, *start, "")));
+    }
+    for topic in &offsets.unawaited {
+        add(Entry::UnawaitedTopic(encode_id(topic.0)));
+    }
     for (group, committed) in &offsets.groups {
         add(Entry::Group(group.to_string()));
         for (key, (offset, metadata)) in committed {
@@ -194,6 +208,8 @@ impl Decoder {
             Entry::Cluster(it) => {
                 catalog.users = it.users;
                 catalog.mirrors = it.mirrors;
+                let proto::BackedUpCluster { requires_login, checks_acls, enforces_acls, allows_if_no_acl, .. } = it;
+                catalog.protection = Protection { requires_login, checks_acls, enforces_acls, allows_if_no_acl };
                 self.backup.cluster = ClusterId(decode_id(&it.cluster_id)?);
                 self.backup.written_at = WallMillis(it.written_ms);
             }
@@ -209,14 +225,7 @@ impl Decoder {
                 }
                 topic.logs.insert(PartitionIndex(it.partition), decode_log(&it));
             }
-            Entry::Setting(it) => {
-                let settings = match it.owner {
-                    None => &mut catalog.cluster_settings,
-                    Some(Owner::TopicId(id)) => &mut find_topic(catalog, &id)?.settings,
-                    Some(Owner::Group(group)) => catalog.group_settings.entry(group).or_default(),
-                };
-                settings.insert(it.key, it.value);
-            }
+            Entry::Setting(it) => add_setting(catalog, it)?,
             Entry::Acl(it) => catalog.acls.push(decode_acl(it).map_err(malformed)?),
             Entry::Quota(it) => {
                 let (kind, value) = decode_quota(it.change.unwrap_or_default()).map_err(malformed)?;
@@ -227,6 +236,12 @@ impl Decoder {
             Entry::OffsetsReadMs(ms) => self.offsets = Some(Offsets { read_at: WallMillis(ms), ..Offsets::default() }),
             Entry::End(it) => {
                 self.offsets_mut()?.ends.insert(decode_key(&it)?, Offset(it.offset));
+            }
+            Entry::Start(it) => {
+                self.offsets_mut()?.starts.insert(decode_key(&it)?, Offset(it.offset));
+            }
+            Entry::UnawaitedTopic(id) => {
+                self.offsets_mut()?.unawaited.insert(TopicId(decode_id(&id)?));
             }
             Entry::Group(id) => self.group = Text::from(id),
             Entry::Committed(it) => {
@@ -244,8 +259,26 @@ impl Decoder {
     }
 }
 
+/// Drops a setting that no backup may have, so that a forged one cannot change the quorum, for example.
+fn add_setting(catalog: &mut Catalog, setting: proto::BackedUpSetting) -> Result<(), HintedError> {
+    let (scope, settings) = match setting.owner {
+        None => (ConfigScope::Cluster, &mut catalog.cluster_settings),
+        Some(Owner::TopicId(id)) => {
+            (ConfigScope::Topic(TopicId(decode_id(&id)?)), &mut find_topic(catalog, &id)?.settings)
+        }
+        Some(Owner::Group(group)) => {
+            (ConfigScope::Group(group.as_str().into()), catalog.group_settings.entry(group).or_default())
+        }
+    };
+    if is_backed_up(&scope, &setting.key) {
+        settings.insert(setting.key, setting.value);
+    }
+    Ok(())
+}
+
 fn decode_topic(topic: proto::BackedUpTopic) -> Result<BackedUpTopic, HintedError> {
-    if check_name(&topic.name).is_err() || !(1..=MAX_PARTITIONS).contains(&topic.partitions) {
+    let is_internal = INTERNAL_TOPICS.contains(&topic.name.as_str());
+    if is_internal || check_name(&topic.name).is_err() || !(1..=MAX_PARTITIONS).contains(&topic.partitions) {
         return Err(HintedError::new("it has an invalid topic"));
     }
     let retention = topic.has_retention.then_some((topic.retention_ms, topic.retention_bytes));

@@ -2,20 +2,23 @@
 //!
 //! Whoever can read the store can read a backup. It therefore has no users, logins of mirrors or secret settings.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
 use crate::base::ids::{ClusterId, Offset, PartitionIndex, TopicId};
 use crate::broker::Broker;
-use crate::config::{ValueType, table};
+use crate::config::internal_topics::SCHEMAS;
+use crate::config::{ValueType, key, table};
 use crate::coordinator::LogRecord;
 use crate::metadata::Image;
 use crate::metadata::acls::Acl;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaValue};
 use crate::metadata::remote::{Checksum, RemoteLog, UploadId};
+use crate::metadata::security::SecurityStage;
+use crate::metadata::topics::Topic;
 use crate::partition::TopicSettings;
 use crate::remote::PartitionKey;
 use crate::server::mirror::CommittedOffsets;
@@ -41,8 +44,9 @@ pub(crate) struct Backup {
 impl Backup {
     /// Returns whether a restore could tell the two apart by anything but their times.
     pub(crate) fn differs_from(&self, other: &Self) -> bool {
-        let groups = [self, other].map(|backup| backup.offsets.as_ref().map(|offsets| &offsets.groups));
-        self.catalog != other.catalog || self.schemas != other.schemas || groups[0] != groups[1]
+        let readings = [self, other].map(|backup| backup.offsets.as_deref());
+        let [own, others] = readings.map(|reading| reading.map(|it| (&it.groups, &it.starts, &it.unawaited)));
+        self.catalog != other.catalog || self.schemas != other.schemas || own != others
     }
 }
 
@@ -54,12 +58,49 @@ pub(crate) struct Offsets {
     pub groups: CommittedOffsets,
     /// Those ends, for the partitions that had records.
     pub ends: BTreeMap<PartitionKey, Offset>,
+    /// The starts from before the groups were read, unless they were 0. A group still needed every record from its
+    /// offset or from this start on, whichever is higher.
+    pub starts: BTreeMap<PartitionKey, Offset>,
+    /// The topics whose records did not reach the store. If that has changed since, they may still lack output.
+    pub unawaited: BTreeSet<TopicId>,
+}
+
+/// How a cluster controls access to its records.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct Protection {
+    /// Whether the admin port, which can read any topic, needs credentials.
+    pub requires_login: bool,
+    /// Whether ACLs are evaluated. Otherwise anyone may have created them.
+    pub checks_acls: bool,
+    pub enforces_acls: bool,
+    pub allows_if_no_acl: bool,
+}
+
+impl Protection {
+    pub(crate) fn resolve(broker: &Broker, image: &Image) -> Self {
+        let settings = broker.settings();
+        let stage = image.security_stage();
+        let has_authorizer = !settings.text(key!("authorizer.class.name")).is_empty();
+        let has_secret_file = settings.optional_text(key!("dohle.secret.file")).is_some();
+        Self {
+            requires_login: has_secret_file || stage >= SecurityStage::Audit,
+            checks_acls: has_authorizer || stage >= SecurityStage::Audit,
+            enforces_acls: has_authorizer || stage == SecurityStage::Locked,
+            allows_if_no_acl: settings.boolean(key!("allow.everyone.if.no.acl.found")),
+        }
+    }
+}
+
+/// Returns the topic that has the schemas. An external registry keeps them there in the same format, and a registry
+/// that is switched off for a while must not take them out of the backup.
+pub(crate) fn find_schemas_topic(image: &Image) -> Option<&Topic> {
+    image.topics().named(SCHEMAS.name).filter(|topic| image.has_schema_registry() || topic.partition_count() == 1)
 }
 
 /// The part of a backup that comes from the metadata.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub(crate) struct Catalog {
-    /// All topics but the internal ones.
+    /// All topics but the internal ones and that of the schemas.
     pub topics: BTreeMap<TopicId, BackedUpTopic>,
     pub cluster_settings: Settings,
     pub group_settings: BTreeMap<String, Settings>,
@@ -67,6 +108,7 @@ pub(crate) struct Catalog {
     pub quotas: Vec<(QuotaEntity, QuotaKind, QuotaValue)>,
     pub users: u64,
     pub mirrors: u64,
+    pub protection: Protection,
 }
 
 #[derive(Clone, PartialEq, Default, Debug)]
@@ -163,7 +205,9 @@ impl Catalog {
             }
         }
 
-        for topic in image.topics().iter().filter(|topic| !image.is_internal_topic(&topic.name)) {
+        let schemas = find_schemas_topic(image).map(|topic| topic.id);
+        let is_ordinary = |topic: &&Topic| !image.is_internal_topic(&topic.name) && Some(topic.id) != schemas;
+        for topic in image.topics().iter().filter(is_ordinary) {
             let mut backed_up = BackedUpTopic {
                 name: topic.name.to_string(),
                 partitions: topic.partition_count() as u32,
@@ -193,7 +237,7 @@ fn select_settings(image: &Image, scope: &ConfigScope) -> Settings {
 }
 
 /// Returns whether a backup holds a setting. A key that Dohle does not know is left out, because it could be a secret.
-fn is_backed_up(scope: &ConfigScope, name: &str) -> bool {
+pub(super) fn is_backed_up(scope: &ConfigScope, name: &str) -> bool {
     let key = match scope {
         ConfigScope::Cluster => table::server_key(name),
         ConfigScope::Topic(_) => table::topic_key(name),

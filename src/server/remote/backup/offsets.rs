@@ -4,6 +4,9 @@
 //! offsets therefore cover that output. A reading is published once the store has every tiered partition up to its end,
 //! so a restored application may repeat input, but never skips input whose output was lost.
 //!
+//! The starts in a backup are newer than its offsets, because the store does not keep deleted records for it. A reading
+//! therefore has the starts from *before* the offsets, which show which deleted records a group still needs.
+//!
 //! A pending reading is kept until it is reached. A newer one would never be reached while uploads lag behind.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -94,7 +97,7 @@ impl OffsetTracker {
     }
 }
 
-/// Reads the offsets, then the list of tiered topics, and then their ends. Also returns the index of that list.
+/// Reads the starts, the offsets, the list of tiered topics, and then their ends. Also returns the index of that list.
 async fn read(
     broker: &Broker,
     cluster: &KafkaCluster,
@@ -103,6 +106,8 @@ async fn read(
     let read_at = broker.world().clock.now();
     let reader = ClusterReader::connect(cluster).await?;
     let names = list_tiered(&broker.image());
+    let mut earlier_starts = reader.read_starts(&names).await?;
+    earlier_starts.retain(|_, start| *start > Offset(0));
     let groups = Box::pin(reader.read_committed(&names, known)).await?;
 
     // The output for those offsets may be in a topic or a partition that was created a moment ago.
@@ -113,10 +118,11 @@ async fn read(
     let names = list_tiered(&image);
     let starts = reader.read_starts(&names).await?;
     let ends = reader.read_ends(&names).await?;
-    Ok((combine(&image, read_at, groups, &starts, ends)?, image.applied()))
+    let offsets = combine(&image, read_at, groups, &starts, ends)?;
+    Ok((Offsets { starts: earlier_starts, ..offsets }, image.applied()))
 }
 
-/// Builds a reading. Fails unless `ends` has every tiered partition of `image`.
+/// Builds a reading without its starts. Fails unless `ends` has every tiered partition of `image`.
 pub(super) fn combine(
     image: &Image,
     read_at: WallMillis,
@@ -142,7 +148,11 @@ pub(super) fn combine(
 
     // A partition without records has nothing to upload, and may have no remote log that could reach its end.
     ends.retain(|key, end| *end > starts.get(key).copied().unwrap_or_default() && is_uploaded(image, key.0));
-    Ok(Offsets { read_at, groups, ends })
+
+    let deleted = image.restorable().iter().map(|deleted| deleted.topic.id);
+    let topics = image.topics().iter().map(|topic| topic.id).chain(deleted);
+    let unawaited = topics.filter(|topic| !is_uploaded(image, *topic)).collect();
+    Ok(Offsets { read_at, groups, ends, starts: BTreeMap::new(), unawaited })
 }
 
 /// Returns a partition that the store does not have up to its end yet, and that end.

@@ -1,4 +1,4 @@
-//! Reads the records of the built-in schema registry, whose topic is compacted and so cannot be tiered.
+//! Reads the records of the schema registry, whose topic is compacted and so cannot be tiered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::timeout;
 
+use super::contents::find_schemas_topic;
 use crate::base::error::HintedError;
 use crate::base::ids::{Offset, PartitionIndex, TopicId};
 use crate::client::{EndPosition, KafkaCluster, OffsetSpec, ReadOptions, StartPosition, TopicPartition, TopicReader};
@@ -28,7 +29,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The contents of `_schemas` up to an offset.
 #[derive(Clone, Default)]
 pub(crate) struct Schemas {
-    /// `None` if the registry is off, or has no topic yet.
+    /// `None` if there is no such topic.
     topic: Option<TopicId>,
     pub end: Offset,
     pub records: Arc<Vec<LogRecord>>,
@@ -40,8 +41,7 @@ pub(crate) async fn read_schemas(
     image: &Image,
     known: &Schemas,
 ) -> Result<Schemas, HintedError> {
-    let topic = image.topics().named(SCHEMAS.name).filter(|_| image.has_schema_registry());
-    let Some(topic) = topic else { return Ok(Schemas::default()) };
+    let Some(topic) = find_schemas_topic(image) else { return Ok(Schemas::default()) };
     let read = timeout(READ_TIMEOUT, Box::pin(read_topic(cluster, topic.id, known))).await;
     read.unwrap_or_else(|_| Err(HintedError::new("timed out reading the topic _schemas")))
 }

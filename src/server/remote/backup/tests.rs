@@ -6,7 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::codec::{decode, encode};
-use super::contents::{Backup, COPY_DISABLED, Catalog, Cleanup, Offsets, TIERING_ENABLED};
+use super::contents::{
+    Backup, COPY_DISABLED, Catalog, Cleanup, Offsets, Protection, TIERING_ENABLED, find_schemas_topic,
+};
 use super::offsets::{OffsetTracker, combine};
 use super::schemas::CompactedRecords;
 use crate::base::clock::WallMillis;
@@ -76,7 +78,8 @@ pub(crate) fn committed(offsets: &[(TopicId, i64)]) -> CommittedOffsets {
 /// Returns a reading in which the group is at offset 5 of `input`, and `output` ends at `output_end`.
 fn reading(output_end: i64) -> Offsets {
     let ends = BTreeMap::from([((INPUT, FIRST), Offset(10)), ((OUTPUT, FIRST), Offset(output_end))]);
-    Offsets { read_at: WallMillis(7), groups: committed(&[(INPUT, 5)]), ends }
+    let starts = BTreeMap::from([((INPUT, FIRST), Offset(2))]);
+    Offsets { read_at: WallMillis(7), groups: committed(&[(INPUT, 5)]), ends, starts, unawaited: [PLAIN].into() }
 }
 
 pub(crate) fn record(key: &'static str, value: Option<&'static str>) -> LogRecord {
@@ -86,7 +89,7 @@ pub(crate) fn record(key: &'static str, value: Option<&'static str>) -> LogRecor
 fn full_backup() -> Backup {
     let mut catalog = source_catalog();
     catalog.cluster_settings.insert("log.retention.ms".to_owned(), "5".to_owned());
-    catalog.group_settings.insert("app".to_owned(), [("a".to_owned(), "b".to_owned())].into());
+    catalog.group_settings.insert("app".to_owned(), [("share.isolation.level".to_owned(), "b".to_owned())].into());
     catalog.acls.push(Acl {
         resource_type: ResourceType::Topic,
         pattern_type: PatternType::Literal,
@@ -99,6 +102,7 @@ fn full_backup() -> Backup {
     let entity = QuotaEntity { user: Some(QuotaName::Default), ..Default::default() };
     catalog.quotas.push((entity, QuotaKind::ProducerByteRate, QuotaValue(10.0)));
     catalog.users = 2;
+    catalog.protection = Protection { requires_login: true, enforces_acls: true, ..Protection::default() };
     Backup {
         cluster: ClusterId(Uuid([9; 16])),
         written_at: WallMillis(8),
@@ -131,6 +135,25 @@ fn a_backup_with_a_log_outside_its_topic_is_refused() {
 }
 
 #[test]
+fn a_forged_backup_cannot_bring_local_settings_or_internal_topics() {
+    let mut forged = full_backup();
+    forged.catalog.cluster_settings.insert("dohle.quorum.voters".to_owned(), "1".to_owned());
+    assert_eq!(decode(encode(&forged).unwrap()), Ok(full_backup()));
+
+    "__consumer_offsets".clone_into(&mut forged.catalog.topics.get_mut(&PLAIN).unwrap().name);
+    assert!(decode(encode(&forged).unwrap()).is_err());
+}
+
+#[test]
+fn the_topic_of_an_external_registry_is_backed_up_with_its_records() {
+    let mut image = source_image();
+    let schemas = TopicId(Uuid([4; 16]));
+    create_topic(&mut image, schemas, "_schemas");
+    assert_eq!(find_schemas_topic(&image).map(|topic| topic.id), Some(schemas));
+    assert!(!Catalog::of(&image, &|_| WEEK).unwrap().topics.contains_key(&schemas));
+}
+
+#[test]
 fn later_times_alone_are_no_change() {
     let backup = full_backup();
     let reread = Offsets { read_at: WallMillis(99), ..reading(10) };
@@ -140,6 +163,7 @@ fn later_times_alone_are_no_change() {
     let moved = Offsets { groups: committed(&[(INPUT, 6)]), ..reading(10) };
     for changed in [
         Backup { offsets: Some(Arc::new(moved)), ..backup.clone() },
+        Backup { offsets: Some(Arc::new(Offsets { starts: BTreeMap::new(), ..reading(10) })), ..backup.clone() },
         Backup { schemas: Arc::default(), ..backup.clone() },
         Backup { catalog: source_catalog(), ..backup.clone() },
     ] {
@@ -213,6 +237,7 @@ fn a_reading_caps_offsets_and_needs_the_end_of_every_tiered_partition() {
     let offsets = combine(&image, WallMillis(0), groups.clone(), &starts, ends.clone()).unwrap();
     assert_eq!(offsets.groups, committed(&[(INPUT, 20)]));
     assert_eq!(Vec::from_iter(offsets.ends), [((INPUT, FIRST), Offset(20))], "an empty partition holds nothing back");
+    assert_eq!(Vec::from_iter(offsets.unawaited), [PLAIN]);
 
     ends.remove(&(OUTPUT, FIRST));
     assert!(combine(&image, WallMillis(0), groups, &starts, ends).is_err());

@@ -3,27 +3,30 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
-use super::plan::{self, Action, GroupOffsets, Plan};
+use super::audit::{RestoreAudit, list_changes};
+use super::plan::{self, Action, Plan};
 use super::report::not_restored;
 use crate::base::error::HintedError;
 use crate::base::ids::TopicId;
 use crate::base::quote::excerpt;
 use crate::broker::limits::COMMAND_TIMEOUT;
 use crate::broker::{Broker, SubmitError};
-use crate::client::{ClientError, Coordinator, KafkaCluster};
+use crate::client::KafkaCluster;
 use crate::config::internal_topics::SCHEMAS;
 use crate::controller::{
     AlterConfigs, AlterQuotas, Command, ConfigTarget, CreateAcls, CreateTopics, NewTopic, QuotaAlteration, Rejection,
     RejectionCode, Reply,
 };
 use crate::coordinator::LogRecord;
+use crate::coordinator::group::{CopyOutcome, GroupCopy};
 use crate::grpc::admin::NotRestored;
-use crate::kafka_wire::Text;
 use crate::metadata::Image;
-use crate::metadata::acls::Effect;
+use crate::metadata::acls::{Acl, ResourceType};
 use crate::metadata::record::RecordOrigin;
+use crate::server::audit::{Outcome, resource_name};
+use crate::server::mirror::send_restored;
 use crate::server::registry::SchemaRegistry;
 use crate::server::remote::backup::contents::{Catalog, Cleanup};
 use crate::server::remote::backup::local_client::connect_locally;
@@ -41,6 +44,7 @@ const MAX_SCHEMA_BYTES_PER_REQUEST: usize = 512 * 1024;
 
 /// How long a group's coordinator may be unavailable. That of the first group has to create its topic.
 const COORDINATOR_TIMEOUT: Duration = Duration::from_secs(60);
+const COORDINATOR_RETRY: Duration = Duration::from_millis(200);
 
 const AGAIN_HINT: &str = "run `dohle status`, and then run the command again";
 
@@ -48,14 +52,15 @@ const AGAIN_HINT: &str = "run `dohle status`, and then run the command again";
 pub(super) struct Target<'a> {
     pub broker: &'a Broker,
     origin: &'a RecordOrigin,
+    audit: &'a RestoreAudit,
     cluster: KafkaCluster,
     /// The things that this cluster has refused. The rest of the restore is safe without them.
     pub missing: Vec<NotRestored>,
 }
 
 impl<'a> Target<'a> {
-    pub(super) fn new(broker: &'a Broker, origin: &'a RecordOrigin) -> Self {
-        Self { broker, origin, cluster: connect_locally(broker), missing: Vec::new() }
+    pub(super) fn new(broker: &'a Broker, origin: &'a RecordOrigin, audit: &'a RestoreAudit) -> Self {
+        Self { broker, origin, audit, cluster: connect_locally(broker), missing: Vec::new() }
     }
 
     /// Returns an image that has every committed change.
@@ -69,8 +74,27 @@ impl<'a> Target<'a> {
         Err(HintedError::new("this node cannot reach the active controller").with_hint(AGAIN_HINT))
     }
 
-    /// Submits a command until the controller has accepted or rejected it.
-    pub(super) async fn submit(&self, command: &Command) -> Result<Result<Reply, Rejection>, HintedError> {
+    /// Submits a command, and returns the first rejection of it or of any of its items.
+    pub(super) async fn submit(&self, command: &Command) -> Result<Option<Rejection>, HintedError> {
+        let changes = list_changes(command);
+        let is_single = changes.len() == 1;
+        let attempt = self.audit.begin(changes).await;
+        let rejection = match self.submit_until_decided(command).await? {
+            Err(rejection) => Some(rejection),
+            Ok(Reply::Outcomes(outcomes)) => outcomes.into_iter().find_map(Result::err),
+            Ok(Reply::AlteredConfigs(altered)) => altered.into_iter().find_map(|it| it.outcome.err()),
+            Ok(Reply::CreatedTopics(created)) => created.into_iter().find_map(|it| it.outcome.err()),
+            Ok(_) => None,
+        };
+        attempt.finish(match rejection {
+            None => Outcome::Ok,
+            Some(_) if is_single => Outcome::Failed,
+            Some(_) => Outcome::Unknown, // the other items may have been accepted
+        });
+        Ok(rejection)
+    }
+
+    async fn submit_until_decided(&self, command: &Command) -> Result<Result<Reply, Rejection>, HintedError> {
         let mut attempts = 1;
         loop {
             match Box::pin(self.broker.submit(command, self.origin, COMMAND_TIMEOUT)).await {
@@ -85,17 +109,6 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Like `submit`, and returns the first rejection of the command or of any of its items.
-    async fn submit_items(&self, command: &Command) -> Result<Option<Rejection>, HintedError> {
-        Ok(match self.submit(command).await? {
-            Err(rejection) => Some(rejection),
-            Ok(Reply::Outcomes(outcomes)) => outcomes.into_iter().find_map(Result::err),
-            Ok(Reply::AlteredConfigs(altered)) => altered.into_iter().find_map(|it| it.outcome.err()),
-            Ok(Reply::CreatedTopics(created)) => created.into_iter().find_map(|it| it.outcome.err()),
-            Ok(_) => None,
-        })
-    }
-
     pub(super) async fn restore_settings(&mut self, catalog: &Catalog) -> Result<(), HintedError> {
         let image = self.current_image().await?;
         let (alterations, differing) = plan::list_settings(catalog, &image);
@@ -108,7 +121,7 @@ impl<'a> Target<'a> {
                 _ => "the settings of the cluster".to_owned(),
             };
             let command = Command::AlterConfigs(AlterConfigs { resources: vec![alteration] });
-            if let Some(rejection) = self.submit_items(&command).await? {
+            if let Some(rejection) = self.submit(&command).await? {
                 self.missing.push(not_restored(name, &rejection.message));
             }
         }
@@ -116,7 +129,7 @@ impl<'a> Target<'a> {
     }
 
     /// Restores the quotas and the ACLs. Fails unless all are accepted, so that no topic appears without its ACLs.
-    pub(super) async fn restore_access(&self, catalog: &Catalog) -> Result<(), HintedError> {
+    pub(super) async fn restore_access(&self, catalog: &Catalog, acls: &[Acl]) -> Result<(), HintedError> {
         let image = self.current_image().await?;
         let mut quotas = Vec::new();
         for (entity, kind, value) in &catalog.quotas {
@@ -125,16 +138,12 @@ impl<'a> Target<'a> {
             }
         }
 
-        // An ALLOW must not be stored without the DENY that restricts it.
-        let mut acls: Vec<_> = catalog.acls.iter().filter(|acl| !image.acls().contains(acl)).cloned().collect();
-        acls.sort_by_key(|acl| acl.effect != Effect::Deny);
-
         let quotas = quotas.chunks(MAX_CHANGES_PER_COMMAND);
         let quotas = quotas.map(|chunk| Command::AlterQuotas(AlterQuotas { entities: chunk.to_vec() }));
         let acls = acls.chunks(MAX_CHANGES_PER_COMMAND);
         let acls = acls.map(|chunk| Command::CreateAcls(CreateAcls { acls: chunk.to_vec() }));
         for command in quotas.chain(acls) {
-            if let Some(rejection) = self.submit_items(&command).await? {
+            if let Some(rejection) = self.submit(&command).await? {
                 return Err(HintedError::new(format!("cannot restore the quotas and ACLs: {}", rejection.message)));
             }
         }
@@ -177,6 +186,16 @@ impl<'a> Target<'a> {
         }
     }
 
+    /// Keeps the registry from assigning an id that the source assigned after its last backup. Producers that are still
+    /// running have cached such ids. The registry obeys before its next change, and so after the restored schemas.
+    pub(super) async fn skip_schema_ids(&self) -> Result<(), HintedError> {
+        let token = self.broker.world().entropy.next_u64();
+        match self.submit(&Command::SkipSchemaIds { token }).await? {
+            Some(rejection) => Err(HintedError::new(format!("cannot skip schema ids: {}", rejection.message))),
+            None => Ok(()),
+        }
+    }
+
     /// Appends the records that the registry lacks, on the condition that no client writes to it concurrently.
     pub(super) async fn restore_schemas(&self, records: &[LogRecord]) -> Result<(), HintedError> {
         if records.is_empty() {
@@ -192,8 +211,13 @@ impl<'a> Target<'a> {
             let missing = plan::list_missing_schemas(records, &here.records).ok_or_else(has_own_schemas)?;
             let mut end = here.end;
             for chunk in split_records(missing) {
+                let detail = format!("append {} record(s)", chunk.len());
+                let attempt = self.audit.begin(vec![(resource_name(ResourceType::Topic, SCHEMAS.name), detail)]).await;
                 match Box::pin(registry.append_restored(end, chunk)).await {
-                    Ok(next) => end = next,
+                    Ok(next) => {
+                        attempt.finish(Outcome::Ok);
+                        end = next;
+                    }
                     Err(error) => {
                         failure = error;
                         sleep(RETRY_PAUSE).await;
@@ -221,7 +245,7 @@ impl<'a> Target<'a> {
                 assignments: Vec::new(),
                 configs: plan::choose_settings(topic, defaults).into_iter().collect(),
             };
-            let rejection = self.submit_items(&Command::CreateTopics(CreateTopics { topics: vec![new] })).await?;
+            let rejection = self.submit(&Command::CreateTopics(CreateTopics { topics: vec![new] })).await?;
             if let Some(rejection) = rejection.filter(|it| it.code != RejectionCode::TopicAlreadyExists) {
                 self.missing.push(not_restored(format!("topic {}", topic.name), &rejection.message));
             }
@@ -230,23 +254,33 @@ impl<'a> Target<'a> {
     }
 
     /// Commits a group's offsets in the partitions in which it has none here.
-    pub(super) async fn restore_offsets(&mut self, group: &Text, offsets: &GroupOffsets) -> Result<(), HintedError> {
-        let commit = async |coordinator: &Coordinator| coordinator.commit_missing(group, offsets).await;
-        let result = Box::pin(self.cluster.with_coordinator(group, COORDINATOR_TIMEOUT, commit)).await;
-        let name = format!("the offsets of group {}", excerpt(group));
-        match result {
-            Ok(()) => {}
-            Err(ClientError::Rejected { code, .. }) => {
-                let reason =
-                    format!("the coordinator returned {code}; if the group has members, stop them and try again");
-                self.missing.push(not_restored(name, &reason));
+    pub(super) async fn restore_offsets(&mut self, group: &GroupCopy) -> Result<(), HintedError> {
+        let name = format!("the offsets of group {}", excerpt(&group.id));
+        let detail = format!("store the missing offsets of {} partition(s)", group.offsets.len());
+        let attempt = self.audit.begin(vec![(resource_name(ResourceType::Group, &group.id), detail)]).await;
+
+        let deadline = Instant::now() + COORDINATOR_TIMEOUT;
+        let outcome = loop {
+            if let Some(outcome) = Box::pin(send_restored(self.broker, group)).await {
+                break outcome;
             }
-            Err(error) => {
-                return Err(HintedError::from(error)
-                    .with_context(format!("failed to restore {name}"))
-                    .or_hint(AGAIN_HINT));
+            if Instant::now() >= deadline {
+                let message = format!("failed to restore {name}: its coordinator is unavailable");
+                return Err(HintedError::new(message).with_hint(AGAIN_HINT));
             }
-        }
+            sleep(COORDINATOR_RETRY).await;
+        };
+
+        // Some of the offsets may have been stored, whatever the outcome.
+        attempt.finish(if outcome == CopyOutcome::Stored { Outcome::Ok } else { Outcome::Unknown });
+        let reason = match outcome {
+            CopyOutcome::Stored => return Ok(()),
+            CopyOutcome::InUse | CopyOutcome::JustCommitted => "it is in use; stop its consumers, and try again",
+            CopyOutcome::Ahead => "it has later ones here; if it has skipped records, run `dohle group reset`",
+            CopyOutcome::OtherKind => "it is a share group here",
+            CopyOutcome::NoRoom => "this cluster has no room for them; delete unused groups, and try again",
+        };
+        self.missing.push(not_restored(name, reason));
         Ok(())
     }
 }

@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::plan::skip_hint;
+use super::positions::{Needs, choose_start};
 use super::source::Source;
 use crate::base::error::HintedError;
 use crate::base::ids::{LeaderEpoch, MetadataIndex, Offset, TopicId};
@@ -42,6 +43,7 @@ pub(super) struct Copier<'a> {
     pub target: &'a Bucket,
     /// An index that this cluster's metadata had reached when the attempt began.
     pub index: MetadataIndex,
+    pub needs: &'a Needs,
     pub progress: &'a watch::Sender<RestoreProgress>,
 }
 
@@ -131,15 +133,16 @@ impl Copier<'_> {
             return Err(RemoteError::Corrupt { key: object_key(copy.key, named.version, ObjectKind::List), reason });
         }
 
+        let start = choose_start(log.start, self.needs.get(&copy.key).copied(), &list);
         let mut segments = Vec::new();
         let mut unsaved_bytes = 0;
-        for original in list.segments.iter().filter(|segment| segment.end > log.start) {
+        for original in list.segments.iter().filter(|segment| segment.end > start) {
             if let Some(copied) = copy.copied.get(&original.base).filter(|copied| is_copy_of(copied, original)) {
                 segments.push(*copied);
                 continue;
             }
             if unsaved_bytes >= SAVE_INTERVAL_BYTES {
-                let saved = build_list(copy.next_id(), log.start, &list.epochs, segments.clone());
+                let saved = build_list(copy.next_id(), start, &list.epochs, segments.clone());
                 self.target.write_list(copy.key, &saved).await?;
                 unsaved_bytes = 0;
             }
@@ -152,9 +155,9 @@ impl Copier<'_> {
             self.count(copied.bytes);
         }
 
-        let list = build_list(copy.next_id(), log.start, &list.epochs, segments);
+        let list = build_list(copy.next_id(), start, &list.epochs, segments);
         let segments = Some(self.target.write_list(copy.key, &list).await?);
-        Ok(RemoteLog { start: log.start, version: Some(list.version), segments, ..RemoteLog::default() })
+        Ok(RemoteLog { start, version: Some(list.version), segments, ..RemoteLog::default() })
     }
 
     /// Finds the segments that earlier attempts have copied, and chooses ids above theirs.

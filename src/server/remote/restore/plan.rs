@@ -3,18 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::error::HintedError;
-use crate::base::ids::{Offset, PartitionIndex, TopicId};
+use crate::base::ids::{PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
-use crate::client::TopicPartition;
 use crate::config::internal_topics::SCHEMAS;
 use crate::controller::{Command, ConfigAlteration, ConfigOperation, ConfigTarget};
 use crate::coordinator::LogRecord;
-use crate::kafka_wire::Text;
 use crate::metadata::Image;
 use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope};
 use crate::metadata::remote::RemoteLog;
 use crate::remote::PartitionKey;
-use crate::server::remote::backup::contents::{BackedUpTopic, Catalog, Cleanup, Offsets, Settings};
+use crate::server::remote::backup::contents::{BackedUpTopic, Catalog, Cleanup, Settings};
 
 /// The start of the group settings for dead letters. They are valid only with the permissions of the user who set them.
 pub(super) const DEAD_LETTER_SETTINGS: &str = "errors.deadletterqueue.";
@@ -41,9 +39,6 @@ pub(super) struct Plan {
     /// Whether an earlier attempt has got as far as creating topics.
     pub is_resumed: bool,
 }
-
-/// The offsets to commit for one group, with their metadata.
-pub(super) type GroupOffsets = BTreeMap<TopicPartition, (Offset, Text)>;
 
 impl Plan {
     /// Fails if a tiered topic cannot be restored. It may have output for the offsets, so only a user may skip it.
@@ -89,25 +84,6 @@ impl Plan {
 
     pub(super) fn list_new_tiered(&self) -> Vec<TopicId> {
         self.list(Action::Restore)
-    }
-
-    /// Returns the offsets in the topics that have their records here. An empty topic starts again at offset 0.
-    pub(super) fn list_offsets(&self, catalog: &Catalog, offsets: Option<&Offsets>) -> BTreeMap<Text, GroupOffsets> {
-        let mut groups: BTreeMap<Text, GroupOffsets> = BTreeMap::new();
-        for (group, committed) in offsets.into_iter().flat_map(|offsets| &offsets.groups) {
-            for ((id, index), (offset, metadata)) in committed {
-                let has_records = matches!(self.actions.get(id), Some(Action::Restore | Action::AlreadyRestored));
-                let Some(topic) = catalog.topics.get(id).filter(|_| has_records) else { continue };
-                if !u32::try_from(index.0).is_ok_and(|index| index < topic.partitions) {
-                    continue;
-                }
-                // The offsets do not wait for a partition that is empty, or whose uploads are switched off.
-                let end = topic.logs.get(index).map_or(Offset(0), |log| log.end);
-                let partition = TopicPartition::new(&Text::from(topic.name.as_str()), *index);
-                groups.entry(group.clone()).or_default().insert(partition, ((*offset).min(end), metadata.clone()));
-            }
-        }
-        groups
     }
 }
 

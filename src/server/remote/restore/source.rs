@@ -3,13 +3,16 @@
 //! The source may still be running. Its keeper deletes the objects that its newest backup no longer names, so a missing
 //! object is damage only if that backup still names it.
 
+use std::ops::Range;
 use std::sync::Arc;
 
+use super::positions::choose_start;
 use crate::base::error::HintedError;
+use crate::base::ids::Offset;
 use crate::base::object_store::{ObjectStore, ObjectStoreFactory, StoreUrl};
 use crate::base::quote::excerpt;
 use crate::base::sync::Mutex;
-use crate::remote::{Bucket, RemoteError};
+use crate::remote::{Bucket, PartitionKey, RemoteError};
 use crate::server::remote::backup::codec;
 use crate::server::remote::backup::contents::{Backup, Offsets};
 use crate::server::remote::backup::files::{self, BACKUPS_PREFIX, BackupFile};
@@ -87,6 +90,17 @@ impl Source {
         let newest = load_newest(&self.bucket, Some(&known)).await?;
         *self.latest.lock() = newest;
         Ok(())
+    }
+
+    /// Returns the offsets that a copy of a partition would have, if a group needs its records from `need` on.
+    pub(super) async fn predict_range(&self, key: PartitionKey, need: Offset) -> Range<Offset> {
+        let topic = self.first.backup.catalog.topics.get(&key.0);
+        let Some(log) = topic.and_then(|topic| topic.logs.get(&key.1)) else { return Offset(0)..Offset(0) };
+        let Some(named) = log.list.filter(|_| need < log.start) else { return log.start..log.end };
+
+        // A running source may have deleted the list. The prediction is then too cautious at worst.
+        let list = self.bucket.read_list(key, named.version, named.checksum).await;
+        list.map_or(log.start, |list| choose_start(log.start, Some(need), &list))..log.end
     }
 
     /// Returns the offsets that no restored topic is behind.

@@ -6,24 +6,28 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use super::access::{check_protection, plan_access};
+use super::audit::list_changes;
 use super::copy::{CopiedLogs, Copier};
 use super::plan::{Action, Plan, choose_settings, list_missing_schemas, list_settings};
+use super::positions::{Needs, Ranges, list_needs, list_positions};
 use super::report::describe;
 use super::source::Source;
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
 use crate::base::ids::{LeaderEpoch, MetadataIndex, Offset, TopicId, Uuid};
 use crate::base::object_store::tests::MemoryStore;
-use crate::controller::ConfigOperation;
+use crate::controller::{Command, ConfigOperation, CreateAcls};
 use crate::grpc::admin::RestoreProgress;
 use crate::log::EpochStart;
 use crate::metadata::Image;
+use crate::metadata::acls::{Acl, Effect, Operation, PatternType, ResourceType};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::remote::{RemoteLog, UploadId};
 use crate::record::BatchBuilder;
 use crate::remote::{Bucket, ObjectKind, PartitionKey, RemoteSegment, SegmentList, SegmentWriter, object_key};
 use crate::server::remote::backup::codec::encode;
-use crate::server::remote::backup::contents::{BackedUpTopic, Backup, Cleanup, Offsets};
+use crate::server::remote::backup::contents::{BackedUpTopic, Backup, Cleanup, Offsets, Protection};
 use crate::server::remote::backup::files::{BACKUPS_PREFIX, BackupFile};
 use crate::server::remote::backup::tests::{
     FIRST, INPUT, OUTPUT, PLAIN, WEEK, committed, create_topic, record, set, source_catalog,
@@ -41,13 +45,14 @@ struct Fixture {
     old: Bucket,
     new: Bucket,
     segments: Vec<RemoteSegment>,
+    needs: Needs,
 }
 
 impl Fixture {
     fn new() -> Self {
         let store = MemoryStore::default();
         let [old, new] = ["old", "new"].map(|name| Bucket::new(Arc::new(store.clone()), name, Arc::default()));
-        Self { store, old, new, segments: Vec::new() }
+        Self { store, old, new, segments: Vec::new(), needs: Needs::new() }
     }
 
     /// Uploads one more segment, and writes a backup in which the log starts at `start` and the group is at its end.
@@ -82,7 +87,7 @@ impl Fixture {
 
     async fn copy(&self, source: &Source, random: u64) -> Result<CopiedLogs, HintedError> {
         let (progress, _) = watch::channel(RestoreProgress::default());
-        let copier = Copier { source, target: &self.new, index: INDEX, progress: &progress };
+        let copier = Copier { source, target: &self.new, index: INDEX, needs: &self.needs, progress: &progress };
         Box::pin(copier.copy_topics(&[INPUT], random)).await
     }
 
@@ -152,6 +157,27 @@ async fn a_copy_follows_a_source_that_deletes_objects() {
     let log = fixture.copy(&source, 1).await.unwrap()[&KEY];
     assert_eq!((log.start, log.end()), (Offset(1), Offset(2)));
     assert_eq!(fixture.verify(log).await.segments.len(), 1);
+}
+
+#[tokio::test]
+async fn a_copy_has_the_deleted_records_that_a_group_needs_if_the_store_does() {
+    // The list has the offsets 1 to 3, and the start has then moved to 3 without a new list.
+    let mut fixture = Fixture::new();
+    for start in [0, 0, 0, 1] {
+        fixture.upload(start).await;
+    }
+    let mut backup = Backup::clone(&fixture.open().await.first.backup);
+    backup.catalog.topics.get_mut(&INPUT).unwrap().logs.get_mut(&FIRST).unwrap().start = Offset(3);
+    fixture.old.put(&backup_key(9), encode(&backup).unwrap()).await.unwrap();
+    let source = fixture.open().await;
+
+    for (need, start) in [(4, 3), (2, 2), (0, 1)] {
+        fixture.needs = Needs::from([(KEY, Offset(need))]);
+        let log = fixture.copy(&source, 1 << 40).await.unwrap()[&KEY];
+        assert_eq!(log.start..log.end(), Offset(start)..Offset(4), "{need}");
+        assert_eq!(fixture.verify(log).await.segments[0].base, log.start);
+        assert_eq!(source.predict_range(KEY, Offset(need)).await, log.start..log.end());
+    }
 }
 
 #[tokio::test]
@@ -239,15 +265,120 @@ fn offsets_are_restored_only_within_restored_records_and_the_rest_is_reported() 
     let backup = Backup { catalog: source_catalog(), ..Default::default() };
     let plan = plan_with(&[], &["output"]).unwrap();
     let offsets = Offsets { groups: committed(&[(INPUT, 11), (OUTPUT, 1), (PLAIN, 1)]), ..Default::default() };
-    let groups = plan.list_offsets(&backup.catalog, Some(&offsets));
-    let restored = groups.values().flatten().map(|(partition, (offset, _))| format!("{partition} at {offset}"));
-    assert_eq!(Vec::from_iter(restored), ["input-0 at 10"]);
+    assert_eq!(list_needs(&backup.catalog, &plan, Some(&offsets)), Needs::from([(KEY, Offset(11))]));
+    let ranges = Ranges::from([(KEY, Offset(0)..Offset(10))]);
+    let positions = list_positions(Some(&offsets), &ranges);
+    let restored = positions[0].group.offsets.iter().map(|copy| (copy.topic, copy.offset));
+    assert_eq!(Vec::from_iter(restored), [(INPUT, Offset(10))]);
 
-    let report = describe(&backup, &plan, Some(&offsets), WallMillis(500));
+    let report = describe(&backup, &plan, Some(&offsets), &ranges, WallMillis(500));
     let missing: Vec<&str> = report.missing.iter().map(|missing| missing.name.as_str()).collect();
     assert_eq!(missing[..2], ["the records of output", "the records of plain"]);
     assert_eq!((report.newest_record_age_ms, report.offsets_age_ms), (Some(500), Some(500)));
     assert!(report.warnings.iter().any(|warning| warning.contains("may skip the input")));
+}
+
+#[test]
+fn a_group_whose_input_was_deleted_after_the_reading_is_named_and_continues_at_the_start() {
+    let backup = Backup { catalog: source_catalog(), ..Default::default() };
+    let plan = plan_with(&[], &[]).unwrap();
+    let ranges = Ranges::from([(KEY, Offset(6)..Offset(10))]);
+    for (offset, earlier_start, expected, gap) in [
+        (7, 0, 7, None),
+        (6, 0, 6, None),
+        (2, 0, 6, Some("input-0 from offset 2 to 5")),
+        (2, 4, 6, Some("input-0 from offset 4 to 5")),
+        (2, 6, 2, None), // the group had already missed these records at the source
+    ] {
+        let starts = BTreeMap::from([(KEY, Offset(earlier_start))]);
+        let offsets = Offsets { groups: committed(&[(INPUT, offset)]), starts, ..Default::default() };
+        assert_eq!(list_positions(Some(&offsets), &ranges)[0].group.offsets[0].offset, Offset(expected));
+
+        let report = describe(&backup, &plan, Some(&offsets), &ranges, WallMillis(0));
+        let named = report.missing.iter().find(|missing| missing.name == "some input of group app");
+        assert_eq!(named.and_then(|missing| missing.reason.rsplit(": ").next()), gap, "{offset}, {earlier_start}");
+    }
+}
+
+#[test]
+fn a_topic_that_was_tiered_only_after_the_reading_is_reported() {
+    let backup = Backup { catalog: source_catalog(), ..Default::default() };
+    let offsets = Offsets { unawaited: [OUTPUT].into(), ..Default::default() };
+    let report = describe(&backup, &plan_with(&[], &[]).unwrap(), Some(&offsets), &Ranges::new(), WallMillis(0));
+    assert_eq!(report.missing[0].name, "the records of output");
+}
+
+const OPEN: Protection =
+    Protection { requires_login: false, checks_acls: false, enforces_acls: false, allows_if_no_acl: false };
+const LOCKED: Protection = Protection { requires_login: true, checks_acls: true, enforces_acls: true, ..OPEN };
+
+fn acl(effect: Effect, principal: &str, topic: &str) -> Acl {
+    Acl {
+        resource_type: ResourceType::Topic,
+        pattern_type: PatternType::Literal,
+        name: topic.into(),
+        principal: principal.into(),
+        host: "*".into(),
+        operation: Operation::Read,
+        effect,
+    }
+}
+
+#[test]
+fn records_are_not_restored_into_a_cluster_that_protects_them_less() {
+    let lenient = Protection { allows_if_no_acl: true, ..LOCKED };
+    for (source, here, is_accepted) in [
+        (OPEN, OPEN, true),
+        (OPEN, lenient, true),
+        (LOCKED, LOCKED, true),
+        (lenient, LOCKED, true),
+        (LOCKED, lenient, false),
+        (LOCKED, Protection { requires_login: false, ..LOCKED }, false),
+        (LOCKED, Protection { enforces_acls: false, ..LOCKED }, false),
+    ] {
+        assert_eq!(check_protection(source, here).is_ok(), is_accepted, "{source:?} into {here:?}");
+    }
+}
+
+#[test]
+fn an_acl_that_anyone_could_create_grants_nothing_in_a_locked_cluster() {
+    let allow = acl(Effect::Allow, "User:*", "input");
+    let deny = acl(Effect::Deny, "User:eve", "input");
+    let plan = plan_with(&[], &[]).unwrap();
+    for (source, here, is_granted) in [(OPEN, OPEN, true), (LOCKED, LOCKED, true), (OPEN, LOCKED, false)] {
+        let mut catalog = source_catalog();
+        catalog.acls = vec![allow.clone(), deny.clone()];
+        catalog.protection = source;
+        let access = plan_access(&catalog, &plan, &Image::default(), here).unwrap();
+        let expected = if is_granted { vec![deny.clone(), allow.clone()] } else { vec![deny.clone()] };
+        assert_eq!(access.acls, expected);
+        assert_eq!((access.warning.is_some(), access.missing.is_none()), (is_granted, is_granted));
+    }
+}
+
+#[test]
+fn a_repeated_restore_creates_no_topic_without_the_acls_that_restrict_it() {
+    let plan = plan_with(&[(INPUT, "input")], &[]).unwrap();
+    let lenient = Protection { allows_if_no_acl: true, ..LOCKED };
+    for (effect, topic, here, is_accepted) in [
+        (Effect::Deny, "input", LOCKED, true),
+        (Effect::Allow, "output", LOCKED, true),
+        (Effect::Deny, "output", LOCKED, false),
+        (Effect::Allow, "output", lenient, false),
+    ] {
+        let mut catalog = source_catalog();
+        catalog.acls = vec![acl(effect, "User:eve", topic)];
+        let added = plan_access(&catalog, &plan, &Image::default(), here).ok().map(|access| access.acls.len());
+        assert_eq!(added, is_accepted.then_some(0), "{effect} on {topic}");
+    }
+}
+
+#[test]
+fn the_audit_log_gets_each_acl_but_no_dry_run() {
+    let command = Command::CreateAcls(CreateAcls { acls: vec![acl(Effect::Allow, "User:bob", "input")] });
+    let expected = ("TOPIC:input".to_owned(), "ALLOW User:bob READ from * (LITERAL)".to_owned());
+    assert_eq!(list_changes(&command), [expected]);
+    assert!(list_changes(&command.dry_run_if(true)).is_empty());
 }
 
 #[test]
