@@ -140,7 +140,7 @@ async fn serve(responses: &[(&str, &str)]) -> (S3Store, Arc<Mutex<Vec<String>>>)
             received.lock().push(first);
             while !lines.next_line().await.unwrap().unwrap().is_empty() {}
             let response = &responses[index.min(responses.len() - 1)];
-            socket.write_all(response.as_bytes()).await.unwrap();
+            drop(socket.write_all(response.as_bytes()).await); // the client may stop reading
         }
     });
     (store, requests)
@@ -199,4 +199,16 @@ async fn s3_errors_contain_no_credentials_and_are_retried_only_briefly() {
         let message = error.to_string();
         assert!(message.starts_with("AWS_ENDPOINT_URL must be a URL") && !message.contains("the-"), "{message}");
     }
+}
+
+#[tokio::test]
+async fn s3_listings_are_bounded_in_bytes() {
+    let object = format!("<Key>eu/a/{}</Key><Size>7</Size>", "x".repeat(2_000));
+    let object = format!("<Contents>{object}<LastModified>2024-11-05T15:01:15Z</LastModified></Contents>");
+    let pages = [object, " ".repeat(8 << 20)].map(|content| format!("<ListBucketResult>{content}</ListBucketResult>"));
+    let (store, _) = serve(&pages.each_ref().map(|page| ("200 OK", page.as_str()))).await;
+
+    assert_eq!(store.list("a/", 2).await.unwrap().len(), 0);
+    let error = store.list("a/", 2).await.unwrap_err();
+    assert!(error.to_string().contains("too large"), "{error}");
 }
