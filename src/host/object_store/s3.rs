@@ -24,6 +24,7 @@ use object_store::{
 };
 use reqwest::Url;
 
+use super::bounded_http::BoundedConnector;
 use crate::base::executor::BoxFuture;
 use crate::base::object_store::{ObjectInfo, ObjectStore, push_listed};
 
@@ -43,6 +44,9 @@ const IDLE_CONNECTION_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Servers ignore a range whose end they cannot parse as a signed number. No object is this large.
 const MAX_RANGE_END: u64 = 1 << 50;
+
+/// S3 allows no longer key. Listings leave such keys out, so that their limit also bounds their memory.
+const MAX_KEY_BYTES: usize = 1_024;
 
 const MAX_ERROR_CHARS: usize = 300;
 
@@ -78,7 +82,7 @@ impl S3Store {
             builder = builder.with_config(key, value);
         }
 
-        match builder.with_bucket_name(bucket).build() {
+        match builder.with_http_connector(BoundedConnector).with_bucket_name(bucket).build() {
             Ok(client) => Ok(Self { client, prefix }),
             Err(error) => Err(io::Error::other(format!("failed to set up the S3 client: {}", describe(&error)))),
         }
@@ -145,6 +149,8 @@ impl S3Store {
         let prefix = (!full_prefix.is_empty()).then_some(full_prefix);
         let mut page = client.list_paginated(prefix, options).await.map_err(convert_error)?;
         page.page_token.take_if(|token| token.is_empty());
+        page.result.objects.retain(|object| is_possible_key(&object.location));
+        page.result.common_prefixes.retain(is_possible_key);
         Ok(page)
     }
 }
@@ -215,6 +221,11 @@ impl ObjectStore for S3Store {
             Ok(())
         })
     }
+}
+
+fn is_possible_key(path: &Path) -> bool {
+    let key: &str = path.as_ref();
+    key.len() <= MAX_KEY_BYTES
 }
 
 /// Parses the value of the variable `name`. The error does not repeat the value, which might contain a password.
