@@ -22,6 +22,7 @@ use crate::kafka_wire::messages::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
 };
 use crate::kafka_wire::{ErrorCode, Text};
+use crate::metadata::configs::{REMOTE_STORAGE_ENABLE, is_true};
 use crate::metadata::topics::{Topics, check_name};
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
 use crate::server::kafka::configs::lookup::ConfigSource;
@@ -180,6 +181,9 @@ fn list_configs(
 ) -> Vec<CreatableTopicConfigs> {
     let values = context.config_lookup(view);
     let internal = view.internal_topic_configs(&topic.name);
+    // The last value of a repeated key counts.
+    let tiering = topic.configs.iter().rfind(|config| config.name == REMOTE_STORAGE_ENABLE);
+    let is_tiered = tiering.and_then(|config| config.value.as_deref()).is_some_and(is_true);
     let mut keys: Vec<_> = table::topic().iter().collect();
     keys.sort_by_key(|key| key.name);
     let config = |key: &'static Key| {
@@ -187,8 +191,8 @@ fn list_configs(
         let requested = requested.and_then(|config| config.value.as_deref());
         let needed = internal.iter().find(|(name, _)| *name == key.name).map(|(_, value)| *value);
         let explicit = requested.or(needed).and_then(|value| key.parse(value).ok());
-        let (value, source) =
-            explicit.map_or_else(|| values.topic_default(replicas, key), |value| (value, ConfigSource::Topic));
+        let (value, source) = explicit
+            .map_or_else(|| values.topic_default(replicas, is_tiered, key), |value| (value, ConfigSource::Topic));
         let name = Text::from_static(key.name);
         let value = Some(value.to_string().into());
         CreatableTopicConfigs { name, value, config_source: source as i8, ..Default::default() }

@@ -50,6 +50,18 @@ impl ConfigLookup<'_> {
     /// `replicas` is the topic's replication factor, on which the default of `min.insync.replicas` depends.
     pub fn for_topic(&self, topic: Option<TopicId>, replicas: usize, key: &'static Key) -> Vec<SourcedValue> {
         let own = topic.and_then(|topic| self.dynamic(&ConfigScope::Topic(topic), key, key.name, ConfigSource::Topic));
+        let is_tiered = topic.is_some_and(|topic| self.configs.is_tiering_enabled(topic));
+        self.with_topic_default(own, replicas, is_tiered, key)
+    }
+
+    /// Like `with_inherited`, with the defaults that depend on the topic.
+    fn with_topic_default(
+        &self,
+        own: Option<SourcedValue>,
+        replicas: usize,
+        is_tiered: bool,
+        key: &'static Key,
+    ) -> Vec<SourcedValue> {
         let mut values = self.with_inherited(own, key);
         if key.name == MIN_INSYNC_REPLICAS
             && let Some(default) = values.last_mut()
@@ -57,7 +69,7 @@ impl ConfigLookup<'_> {
             default.value = Value::Integer(effective_min_isr(None, replicas) as i64);
         }
         if key.name == "segment.bytes"
-            && topic.is_some_and(|topic| self.configs.is_tiering_enabled(topic))
+            && is_tiered
             && let Some(default) = values.last_mut()
         {
             default.value = Value::Integer(TIERED_SEGMENT_BYTES);
@@ -91,8 +103,8 @@ impl ConfigLookup<'_> {
     }
 
     /// Returns the effective value and its source for a topic with `replicas` replicas that does not set the key.
-    pub fn topic_default(&self, replicas: usize, key: &'static Key) -> (Value, ConfigSource) {
-        let first = self.for_topic(None, replicas, key).swap_remove(0);
+    pub fn topic_default(&self, replicas: usize, is_tiered: bool, key: &'static Key) -> (Value, ConfigSource) {
+        let first = self.with_topic_default(None, replicas, is_tiered, key).swap_remove(0);
         (first.value, first.source)
     }
 
@@ -163,5 +175,20 @@ pub(crate) fn type_name(resource_type: i8) -> String {
         CLIENT_METRICS => "client metrics".to_owned(),
         GROUP => "group".to_owned(),
         other => format!("unknown type {other}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::load;
+
+    #[test]
+    fn a_new_tiered_topic_is_reported_with_its_smaller_segments() {
+        let (settings, _) = load(None, [], &[]);
+        let lookup = ConfigLookup { configs: &Configs::default(), settings: &settings, node: NodeId(1) };
+        let key = table::topic_key("segment.bytes").unwrap();
+        let values = [false, true].map(|is_tiered| lookup.topic_default(1, is_tiered, key).0);
+        assert_eq!(values, [Value::Integer(1 << 30), Value::Integer(128 << 20)]);
     }
 }
