@@ -175,18 +175,26 @@ async fn purged_topics_and_old_backups_are_deleted() {
         fixture.upload(key).await;
     }
     let kept = fixture.keys(&topic_prefix(other.0));
-    let backups = [8, 9, 10].map(|number| format!("backups/{number:020}-x"));
+    let backups = [8, 9, 10].map(|number| format!("backups/{number:020}-{number:020}-{number:016x}"));
     for key in &backups {
         fixture.put(key);
     }
-    fixture.put("backups/readme");
+    let unknown = format!("{}.copy", backups[2]);
+    fixture.put(&unknown);
 
     let latest = || Some(owned_store());
     let mut sweep = Sweep::new(&fixture.bucket, &latest);
     assert!(sweep.purge(TOPIC, MetadataIndex(31)).await);
-    sweep.delete_old_backups().await;
     assert_eq!(fixture.keys("topics/"), kept);
-    assert_eq!(Vec::from_iter(fixture.keys("backups/")), [backups[1].as_str(), backups[2].as_str(), "backups/readme"]);
+
+    // Old backups are deleted even in a conflict, but only by the cluster that has won it.
+    fixture.put(&conflict_key(1, 8));
+    for (ownership, count) in [(Ownership::Foreign, 4), (Ownership::Contested, 3)] {
+        let latest = || Some(RemoteStore { ownership, ..owned_store() });
+        Sweep::new(&fixture.bucket, &latest).delete_old_backups().await;
+        assert_eq!(fixture.keys("backups/").len(), count);
+    }
+    assert_eq!(Vec::from_iter(fixture.keys("backups/")), [backups[1].as_str(), backups[2].as_str(), unknown.as_str()]);
 
     // A directory that is not mounted looks empty, but the topic's objects are still in the store.
     fixture.store.objects().clear();
