@@ -124,8 +124,13 @@ fn delete_outdated(store: &RemoteStore, owner: &OwnerObjects) -> Step {
 /// Returns whether the objects that were listed before `owner` may be deleted (T9). A cluster that takes the directory
 /// uploads nothing until its claim is there, so none of those objects is one of its new ones.
 pub(super) fn may_delete(store: &RemoteStore, owner: &OwnerObjects) -> bool {
-    let has_rival = store.is_outbid(&owner.claims) || has_notice(store, owner);
-    store.ownership == Ownership::Sole && sees_directory(store, owner) && !has_rival
+    store.ownership == Ownership::Sole && holds_directory(store, owner) && !has_notice(store, owner)
+}
+
+/// Returns whether this cluster has the newest claim. It may then delete old backups even while it is contested,
+/// because no cluster runs from a backup, and it would otherwise add one in every round without end.
+pub(super) fn holds_directory(store: &RemoteStore, owner: &OwnerObjects) -> bool {
+    store.ownership != Ownership::Foreign && sees_directory(store, owner) && !store.is_outbid(&owner.claims)
 }
 
 pub(super) fn sees_directory(store: &RemoteStore, owner: &OwnerObjects) -> bool {

@@ -64,7 +64,7 @@ struct Inner {
     status: Mutex<KeeperStatus>,
     /// The image in which this process's last claim was verified, or `None` if it is not the keeper.
     verified: watch::Sender<Option<Arc<Image>>>,
-    /// The metadata by which objects may be deleted, with its index.
+    /// The metadata by which objects may be deleted, with its index. With `None`, a sweep deletes only old backups.
     sweepable: watch::Sender<Option<(MetadataIndex, Remote)>>,
 }
 
@@ -189,8 +189,11 @@ impl RemoteService {
                 status.backup_error = None;
                 continue;
             };
-            if let Some(sweepable) = image.remote().store().and_then(|store| backlog.take_verified(store)) {
-                self.0.sweepable.send_replace(Some(sweepable));
+            if let Some(store) = image.remote().store() {
+                let sweepable = backlog.take_verified(store);
+                if sweepable.is_some() || store.ownership == Ownership::Contested {
+                    self.0.sweepable.send_replace(sweepable);
+                }
             }
 
             let written = Box::pin(backups.advance(&self.0.broker, bucket, &image)).await;
@@ -214,13 +217,7 @@ impl RemoteService {
         let mut planner = Planner::default();
         while sweepable.changed().await.is_ok() {
             let target = sweepable.borrow_and_update().clone();
-            let error = match target {
-                Some((index, remote)) => Box::pin(self.sweep_once(bucket, &mut planner, index, &remote)).await.err(),
-                None => {
-                    planner = Planner::default();
-                    None
-                }
-            };
+            let error = Box::pin(self.sweep_once(bucket, &mut planner, target)).await.err();
             let mut status = self.0.status.lock();
             if let (None, Some(error)) = (&status.sweep_error, &error) {
                 warn!(event = "remote.sweep_failed", %error, "failed to delete unused objects");
@@ -229,18 +226,24 @@ impl RemoteService {
         }
     }
 
-    /// Deletes what `remote`, the metadata at `index`, no longer needs.
+    /// Deletes old backups, and what the metadata in `target` no longer needs.
     async fn sweep_once(
         &self,
         bucket: &Bucket,
         planner: &mut Planner,
-        index: MetadataIndex,
-        remote: &Remote,
+        target: Option<(MetadataIndex, Remote)>,
     ) -> Result<(), HintedError> {
         let broker = &self.0.broker;
         let latest = || self.0.access.store_state().filter(|store| store.keeper == broker.node());
         let mut sweep = Sweep::new(bucket, &latest);
-        sweep.delete_old_backups().await;
+        let is_keeper = self.0.verified.borrow().is_some();
+        if is_keeper {
+            sweep.delete_old_backups().await;
+        }
+        let Some((index, remote)) = target else {
+            *planner = Planner::default();
+            return sweep.error.map_or(Ok(()), |error| Err(error.into()));
+        };
         let jobs = planner.plan(remote.logs());
         let complete = sweep.run(&jobs).await;
         planner.finish(&complete);

@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures_util::future::join_all;
 
-use super::claims::may_delete;
+use super::backup::files::{self, BACKUPS_PREFIX};
+use super::claims::{holds_directory, may_delete};
 use crate::base::ids::{MetadataIndex, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
 use crate::metadata::remote::{Checksum, Ownership, Remote, RemoteLog, RemoteStore, UploadId};
-use crate::remote::{Bucket, ObjectKind, PartitionKey, RemoteError, RemoteObject, topic_prefix};
+use crate::remote::{Bucket, ObjectKind, OwnerObjects, PartitionKey, RemoteError, RemoteObject, topic_prefix};
 
 /// How many partitions are listed at once. Their listings are all that a sweep holds in memory, apart from one batch.
 const CONCURRENT_PARTITIONS: usize = 4;
@@ -32,7 +33,6 @@ const MAX_SKIPPED_PASSES: u32 = 60;
 pub(super) const MAX_DIRECTORIES: usize = 1_000_000;
 
 const KEPT_BACKUPS: usize = 2;
-const MAX_BACKUPS: usize = 100_000;
 
 /// The most images that wait for their sweep. One is added in each round, and normally waits for two.
 const MAX_BACKLOG: usize = 4;
@@ -120,16 +120,8 @@ fn is_garbage(object: &RemoteObject, version: UploadId, segments: &BTreeSet<Uplo
     object.name.is_some_and(|(id, kind)| id < version && (matches!(kind, ObjectKind::List) || !segments.contains(&id)))
 }
 
-/// Returns the keys of all but the newest backups. A key that is not a backup's is left alone.
-fn find_old_backups(mut keys: Vec<String>) -> Vec<String> {
-    keys.retain(|key| {
-        let number = key.strip_prefix("backups/").and_then(|name| name.as_bytes().get(..20));
-        number.is_some_and(|number| number.iter().all(u8::is_ascii_digit))
-    });
-    keys.sort();
-    keys.truncate(keys.len().saturating_sub(KEPT_BACKUPS));
-    keys
-}
+/// A rule that decides from a fresh listing of the claims whether objects may be deleted.
+type DeletionRule = fn(&RemoteStore, &OwnerObjects) -> bool;
 
 /// One pass of deletions.
 pub(super) struct Sweep<'a> {
@@ -173,13 +165,13 @@ impl<'a> Sweep<'a> {
 
             if garbage.len() >= BATCH_SIZE {
                 let batch = std::mem::take(&mut listed);
-                if self.delete(&garbage).await {
+                if self.delete(&garbage, may_delete).await {
                     complete.extend(batch);
                 }
                 garbage.clear();
             }
         }
-        if !listed.is_empty() && self.delete(&garbage).await {
+        if !listed.is_empty() && self.delete(&garbage, may_delete).await {
             complete.append(&mut listed);
         }
         complete
@@ -201,26 +193,27 @@ impl<'a> Sweep<'a> {
         let indexes = names.iter().filter_map(|name| name.parse().ok()).map(PartitionIndex);
         let jobs: Vec<Job> = indexes.map(|index| Job { key: (topic, index), version, list: None }).collect();
         match jobs.is_empty() {
-            true => self.delete(&[]).await,
+            true => self.delete(&[], may_delete).await,
             false => self.run(&jobs).await.len() == jobs.len(),
         }
     }
 
     pub async fn delete_old_backups(&mut self) {
-        let listing = self.bucket.list("backups/", MAX_BACKUPS).await;
-        let Some(objects) = self.note(listing) else { return };
-        let old = find_old_backups(objects.into_iter().map(|object| object.key).collect());
+        let listing = files::list(self.bucket, BACKUPS_PREFIX).await;
+        let Some(mut backups) = self.note(listing) else { return };
+        backups.truncate(backups.len().saturating_sub(KEPT_BACKUPS));
+        let old: Vec<String> = backups.iter().map(|backup| backup.key(BACKUPS_PREFIX)).collect();
         if !old.is_empty() {
-            self.delete(&old).await;
+            self.delete(&old, holds_directory).await;
         }
     }
 
     /// Deletes objects that have just been listed, and returns whether it did. It looks at the claims even if there are
     /// none, because a directory that is not mounted seems to have no garbage.
-    async fn delete(&mut self, keys: &[String]) -> bool {
+    async fn delete(&mut self, keys: &[String], rule: DeletionRule) -> bool {
         let mut rest = keys;
         loop {
-            if self.is_stopped || !self.is_allowed().await {
+            if self.is_stopped || !self.is_allowed(rule).await {
                 self.is_stopped = true;
                 return false;
             }
@@ -239,12 +232,12 @@ impl<'a> Sweep<'a> {
         }
     }
 
-    async fn is_allowed(&mut self) -> bool {
+    async fn is_allowed(&mut self, rule: DeletionRule) -> bool {
         for _ in 0..OWNER_ATTEMPTS {
             let listing = self.bucket.read_owner().await;
             let Some(owner) = self.note(listing) else { return false };
             let Some(store) = (self.latest)() else { return false };
-            if may_delete(&store, &owner) {
+            if rule(&store, &owner) {
                 return true;
             }
         }
