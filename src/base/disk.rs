@@ -14,6 +14,7 @@ use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
+use super::clock::WallMillis;
 use super::ids::Uuid;
 
 pub trait Disk: Send + Sync + 'static {
@@ -64,6 +65,11 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Returns an id that changes when the machine reboots. Unsynced writes survive as long as the id is unchanged.
     fn boot_id(&self) -> io::Result<BootId>;
+
+    /// Returns when a directory was created, if its file system records that. Programs that copy files cannot set it.
+    fn created_at(&self, _dir: &Path) -> Option<WallMillis> {
+        None
+    }
 
     /// Returns how many files and sockets the process may have open, or `None` if there is no limit.
     fn max_open_files(&self) -> Option<usize> {

@@ -14,7 +14,7 @@
 
 use super::draft::Draft;
 use super::elections::{self, ChangePlan, Election, update_hosted};
-use super::{Rejection, RejectionCode};
+use super::{Rejection, RejectionCode, remote_store};
 use crate::base::ids::{BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeId, ProducerId};
 use crate::metadata::configs::{ConfigScope, QUORUM_MEMBER};
 use crate::metadata::nodes::{BootKind, Node, NodeState, Registration};
@@ -98,6 +98,9 @@ pub(super) fn register(draft: &mut Draft<'_>, request: &Register) -> Result<Brok
     }
     if let Some(before) = &before {
         replace_incarnation(draft, before);
+        if registration.is_copy_of(&before.registration) {
+            remote_store::note_copied_node(draft, *node);
+        }
     }
     let index = BrokerEpoch(draft.env.index.0 as i64);
     let epoch = before.as_ref().map_or(index, |before| index.max(BrokerEpoch(before.epoch.0 + 1)));

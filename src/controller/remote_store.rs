@@ -9,6 +9,7 @@ use super::draft::Draft;
 use super::{Rejection, RejectionCode};
 use crate::base::ids::{NodeId, TopicId};
 use crate::metadata::MetadataRecord;
+use crate::metadata::nodes::Node;
 use crate::metadata::remote::{Claim, Ownership, RemoteRecord, RemoteStore};
 
 /// Maximum length of the name of the cluster's directory, which is a cluster id and a token.
@@ -49,6 +50,20 @@ pub(super) fn take(draft: &mut Draft<'_>, node: NodeId, number: u64, token: u64)
     let index = draft.env.index;
     if has_url(draft, node) {
         change_store(draft, |store| store.taken(node, number, token, index));
+    }
+}
+
+/// Gives up the directory if the whole cluster may be a copy, because `node` has started from a copy of its files. The
+/// claims alone would let a copy win while the original is stopped.
+pub(super) fn note_copied_node(draft: &mut Draft<'_>, node: NodeId) {
+    let Some(store) = draft.image().remote().store() else { return };
+
+    // A copy of a cluster has no process that is older than its last claim. With one, only this node has moved.
+    let has_kept_running = |other: &Node| {
+        other.id != node && other.epoch.0 <= store.claim.index.0 as i64 && (draft.env.is_connected)(other)
+    };
+    if !draft.image().nodes().iter().any(has_kept_running) {
+        change_store(draft, |store| Some(store.surrendered()));
     }
 }
 

@@ -7,12 +7,14 @@ use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fc
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::UNIX_EPOCH;
 
 use rustix::fs::{FallocateFlags, FlockOperation, OFlags, StatVfs};
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::process::{Resource, getrlimit};
 use tracing::info;
 
+use crate::base::clock::WallMillis;
 use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
 use crate::base::ids::Uuid;
 
@@ -109,6 +111,12 @@ impl Disk for SystemDisk {
             || io::Error::new(io::ErrorKind::InvalidData, format!("{BOOT_ID} contains an invalid boot id: {text:?}"));
         let bits = u128::from_str_radix(&text.trim().replace('-', ""), 16).map_err(|_| invalid())?;
         Ok(BootId(Uuid(bits.to_be_bytes())))
+    }
+
+    fn created_at(&self, dir: &Path) -> Option<WallMillis> {
+        let created = fs::metadata(dir).and_then(|metadata| metadata.created()).ok()?;
+        let millis = created.duration_since(UNIX_EPOCH).ok()?.as_millis();
+        i64::try_from(millis).ok().map(WallMillis)
     }
 
     fn max_open_files(&self) -> Option<usize> {

@@ -510,6 +510,7 @@ pub(crate) fn encode_registration(node: NodeId, epoch: BrokerEpoch, it: &Registr
         version: it.version.clone(),
         max_feature_level: it.max_feature_level.0,
         has_remote_store: it.has_remote_store,
+        directory_created_ms: it.directory_created_at.map(|at| at.0),
         registered_ms: 0, // set only when encoding a `NodeRegistered` record
     }
 }
@@ -544,6 +545,7 @@ pub(crate) fn decode_registration(it: proto::NodeRegistered) -> Result<Registrat
         version: it.version,
         max_feature_level: FeatureLevel(it.max_feature_level),
         has_remote_store: it.has_remote_store,
+        directory_created_at: it.directory_created_ms.map(WallMillis),
     })
 }
 

@@ -78,6 +78,9 @@ pub struct Registration {
     pub max_feature_level: FeatureLevel,
     /// Whether the node has `dohle.remote.url`.
     pub has_remote_store: bool,
+    /// When the data directory was created, which differs in a copy of its files (T8). Only a node with
+    /// `dohle.remote.url` reports it, and only if its file system records it.
+    pub directory_created_at: Option<WallMillis>,
 }
 
 /// The way in which a node's previous process run ended. No election depends on it, because brokers report each log.
@@ -176,6 +179,7 @@ impl Registration {
             version: "0.1.0".to_owned(),
             max_feature_level: FeatureLevel(1),
             has_remote_store: false,
+            directory_created_at: None,
         }
     }
 }
@@ -184,6 +188,12 @@ impl Registration {
     /// Returns whether both registrations have a directory in common, and therefore belong to the same node.
     pub(crate) fn shares_disk_with(&self, other: &Self) -> bool {
         self.directories.iter().any(|directory| other.directories.contains(directory))
+    }
+
+    /// Returns whether this node runs from a copy of the files from which `earlier` ran.
+    pub(crate) fn is_copy_of(&self, earlier: &Self) -> bool {
+        let times = self.directory_created_at.zip(earlier.directory_created_at);
+        self.shares_disk_with(earlier) && times.is_some_and(|(own, other)| own != other)
     }
 
     fn digest(&self, digest: Digest) -> Digest {
@@ -197,6 +207,7 @@ impl Registration {
         });
         let digest = digest.bytes(self.peer_address.as_bytes()).bytes(self.admin_address.as_bytes());
         let digest = self.rack.iter().fold(digest, |digest, rack| digest.bytes(rack.as_bytes()));
+        let digest = self.directory_created_at.iter().fold(digest, |digest, at| digest.word(at.0 as u64));
         digest.bytes(self.version.as_bytes()).pair(self.has_remote_store.into(), self.max_feature_level.0)
     }
 }

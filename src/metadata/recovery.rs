@@ -47,6 +47,8 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
                 mirror.is_recovered = true;
                 mirror.revision += jump; // beyond any that a command may have read from the lost metadata
             }
+            // The cluster from which this metadata was saved may only be stopped, and may need its objects again.
+            MetadataRecord::Remote(RemoteRecord::StoreSet(store)) => *store = Arc::new(store.surrendered()),
             // The lost metadata may have committed newer segment lists, and the brokers may have deleted their copies.
             MetadataRecord::Remote(RemoteRecord::LogsChanged { logs, .. }) => {
                 logs.iter_mut().filter_map(|(_, log)| log.as_mut()).for_each(|log| log.is_recovered = true);

@@ -164,7 +164,8 @@ pub enum Ownership {
     Sole,
     /// Another cluster has left a conflict notice, so no object is deleted.
     Contested,
-    /// Another cluster has claimed the directory, so nothing is uploaded either, and local retention has stopped.
+    /// Another cluster has claimed the directory, or this one may be a copy. Nothing is uploaded either, and local
+    /// retention has stopped.
     Foreign,
 }
 

@@ -9,6 +9,10 @@ use std::collections::BTreeSet;
 use super::remote::{Claim, Ownership, RemoteStore};
 use crate::base::ids::{MetadataIndex, NodeId};
 
+/// The highest number that the metadata takes from the store. A forged claim could otherwise use up all numbers, even
+/// after an operator has deleted it.
+const MAX_REPORTED_NUMBER: u64 = u64::MAX / 2;
+
 impl RemoteStore {
     /// Records a directory in which `node` has already written the marker, and claim 1 with this token.
     pub(crate) fn created(node: NodeId, directory: &str, token: u64, index: MetadataIndex) -> Self {
@@ -49,7 +53,7 @@ impl RemoteStore {
         if ownership == Ownership::Foreign {
             // The conflict notice takes this number from the metadata. If a broker took it from the store instead, it
             // could wake from a long pause and contest a claim that its own cluster has made since.
-            next.claim.number = newest.max(claim.number);
+            next.claim.number = newest.min(MAX_REPORTED_NUMBER).max(claim.number);
         } else if let Some(previous) = self.previous_claim {
             // Only an operator's claim, which has no previous one, ends a conflict.
             next.ownership = ownership.max(self.ownership);
@@ -69,6 +73,11 @@ impl RemoteStore {
             witnesses: BTreeSet::new(),
             ..self.clone()
         })
+    }
+
+    /// Leaves the directory to the cluster of which this one may be a copy, until an operator claims it.
+    pub(crate) fn surrendered(&self) -> Self {
+        Self { ownership: Ownership::Foreign, is_claim_verified: true, ..self.clone() }
     }
 
     /// Records whether `node` saw the directory while `claim` was the current one. Returns `None` if nothing changes.

@@ -73,7 +73,7 @@ impl DataPlane {
             let protocol = listener.protocol;
             bound.push(BoundListener { name, is_address_guessed, protocol, tls, listener: socket });
         }
-        let identity = broker_identity(config, membership, listeners, admin_address, open_store(world, config)?);
+        let identity = broker_identity(world, config, membership, listeners, admin_address, open_store(world, config)?);
         let running = RunningBroker::start(world, identity, &config.settings, reactors)
             .map_err(|cause| StartError::LogDirs { cause: cause.into() })?;
         let check = check_authorizer(running.broker.clone(), security.authorizer.clone());
@@ -199,6 +199,7 @@ const REACTORS: [&str; 16] = [
 ];
 
 fn broker_identity(
+    world: &World,
     config: &NodeConfig,
     membership: &Membership,
     listeners: Vec<AdvertisedListener>,
@@ -217,6 +218,7 @@ fn broker_identity(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         max_feature_level: FeatureLevel::max_supported(&config.settings),
         has_remote_store: config.remote_url().is_some(),
+        directory_created_at: config.remote_url().and_then(|_| world.disk.created_at(&config.data_dir)),
     };
     BrokerIdentity {
         node: membership.node,

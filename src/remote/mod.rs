@@ -51,7 +51,7 @@
 //!   higher one was forked from the cluster that uses the store, or has lost metadata. It stops uploading and deleting,
 //!   and leaves a *conflict notice*, on which the other cluster stops deleting. `dohle remote claim` ends either state.
 //!   `verified_index` is the index of the claim before the last verified one, so that the loser has had a whole round
-//!   to leave its notice.
+//!   to leave its notice. A cluster that starts from copied files or from recovered metadata acts as if it had lost.
 //! - **T9.** Only the keeper deletes objects, with an image from before `verified_index`. It deletes only those that no
 //!   later version can name and that the newest backup does not name: those of an older `UploadId` than the
 //!   `RemoteLog`'s that are not in its segment list, and those of a topic whose purge the metadata records. It looks at

@@ -84,6 +84,7 @@ fn small_cluster() -> Arc<Image> {
         version: "0.1.0".into(),
         max_feature_level: FeatureLevel(1),
         has_remote_store: false,
+        directory_created_at: None,
     };
     let state = PartitionState { isr: ReplicaSet::first(1), leader: Some(NODE), ..Default::default() };
     let partitions = vec![Partition { replicas: [NODE].into(), state }];

@@ -64,9 +64,9 @@ fn find_conflict(store: &RemoteStore) -> Option<Finding> {
         ),
         Ownership::Foreign => (
             Id::RemoteStoreForeign,
-            "The directory in the remote store has a claim that this cluster's metadata lacks. Nothing is uploaded, so \
-             the disks fill up, and another cluster may delete the remote records.",
-            "if this cluster is a copy, stop it. If it has lost metadata and no other cluster uses the directory, run \
+            "Another copy of this cluster may own its directory in the remote store. Nothing is uploaded, so the \
+             disks fill up, and another cluster may delete the remote records.",
+            "if this cluster is a copy, stop it. If no other cluster uses the directory, run \
              `dohle remote claim`, and then `dohle remote check`. See docs/tiered-storage.md",
         ),
     };

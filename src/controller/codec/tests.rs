@@ -1,6 +1,7 @@
 //! Tests that commands and replies survive encoding and decoding, and that malformed messages are rejected.
 
 use super::*;
+use crate::base::clock::WallMillis;
 use crate::base::ids::{IncarnationId, LogEnd, LogState, Offset};
 use crate::config::Roles;
 use crate::config::listener::Protocol;
@@ -33,6 +34,7 @@ fn registration() -> Registration {
         version: "1".to_owned(),
         max_feature_level: FeatureLevel(1),
         has_remote_store: true,
+        directory_created_at: Some(WallMillis(5)),
     }
 }
 

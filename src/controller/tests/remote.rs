@@ -42,9 +42,16 @@ impl Site {
 
     /// Starts a new process of a broker.
     fn start(&mut self, node: i32) {
+        self.start_from(node, Some(WallMillis(1)));
+    }
+
+    fn start_from(&mut self, node: i32, directory_created_at: Option<WallMillis>) {
         let previous = self.world.image.nodes().get(NodeId(node)).map(|it| it.epoch);
         let incarnation = IncarnationId(text_id(&format!("run-{}", self.world.index)));
-        self.world.join(Registration { incarnation, has_remote_store: true, ..registration(node) }, previous);
+        self.world.join(
+            Registration { incarnation, has_remote_store: true, directory_created_at, ..registration(node) },
+            previous,
+        );
     }
 
     /// Runs a command as if a broker had sent it, and returns whether it has changed anything. Checks that both kinds
@@ -253,6 +260,26 @@ fn claims_and_witnesses_ignore_late_and_repeated_commands() {
 }
 
 #[test]
+fn a_cluster_that_starts_from_copied_files_leaves_the_directory_to_the_original() {
+    let copied = Some(WallMillis(2));
+    let cases = [
+        ("restarted", Some(WallMillis(1)), vec![1, 2], Ownership::Sole),
+        ("has no creation time", None, vec![1, 2], Ownership::Sole),
+        ("moved one node", copied, vec![1], Ownership::Sole),
+        ("was copied", copied, vec![1, 2], Ownership::Foreign),
+    ];
+    for (case, created_at, stopped, expected) in cases {
+        let mut site = Site::new();
+        site.world.disconnected = stopped.into_iter().map(NodeId).collect();
+
+        // A broker that is new in the copy does not show that the cluster has kept running.
+        site.start(3);
+        site.start_from(1, created_at);
+        assert_eq!(site.store().ownership, expected, "the cluster {case}");
+    }
+}
+
+#[test]
 fn tiering_needs_a_store_and_an_ordinary_topic() {
     let mut plain = Site { world: World::with_nodes(2) };
     assert_eq!(plain.try_create("orders", &[ENABLE]), REFUSED);
@@ -340,7 +367,7 @@ fn a_recovery_doubts_every_remote_log_and_deletes_nothing() {
     let deleted = site.create_uploaded("deleted");
     site.delete(deleted);
     let log = site.log(orders).unwrap();
-    let store = site.store();
+    let store = RemoteStore { ownership: Ownership::Foreign, is_claim_verified: true, ..site.store() };
 
     site.world.recover(&[]);
     let image = site.world.image.clone();

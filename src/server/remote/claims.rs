@@ -13,7 +13,11 @@
 //! A cluster never mistakes its own claim for another's. Each claim is committed before it is written, and the
 //! controller accepts a report only about the current one (`metadata/remote_claims.rs`). For the same reason, any
 //! broker may take any step at any time. The schedule only prevents wasted work, and lets a running cluster beat a copy
-//! that has just started. A copy that runs while the original is stopped wins, because it looks like a moved cluster.
+//! that has just started.
+//!
+//! A copy that runs while the original is stopped would win. So a cluster does not compete if it has started from
+//! copied files (`controller/remote_store.rs`) or from recovered metadata. A clone of whole volumes cannot be detected:
+//! it has the same bytes as the original on other machines, just like a cluster that Kubernetes has rescheduled.
 //!
 //! An operator's claim starts a new *generation* of numbers, which cancels the conflict notices of earlier ones.
 

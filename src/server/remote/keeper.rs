@@ -286,8 +286,8 @@ fn log_ownership(ownership: Ownership, directory: &str) {
         Ownership::Foreign => error!(
             event = "remote.store_lost",
             directory,
-            "the directory in the store has a claim that this cluster's metadata lacks, so nothing is uploaded or \
-             deleted. If no other copy of this cluster is in use, run `dohle remote claim`"
+            "another copy of this cluster may own the directory in the store, so nothing is uploaded or deleted. If \
+             no other copy of this cluster is in use, run `dohle remote claim`"
         ),
     }
 }

@@ -412,6 +412,10 @@ fn a_forged_number_cannot_overflow() {
     let store = RemoteStore::created(NodeId(0), "cluster", 7, MetadataIndex(0));
     let owner = OwnerObjects { claims: vec![(u64::MAX, 1)], ..OwnerObjects::default() };
     assert_eq!(begin_generation(&store, &owner), None);
+
+    // Deleting the forged claim is enough.
+    let foreign = store.reported(store.claim, Ownership::Foreign, u64::MAX).unwrap();
+    assert!(begin_generation(&foreign, &OwnerObjects::default()).is_some());
 }
 
 #[test]
