@@ -22,7 +22,7 @@ use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 /// The time between two lines of progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The further time that a claim may take. If the marker is missing, it reads the segment list of every partition.
+/// The further time that a claim may take. In a foreign directory, it checks the objects of every partition.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Subcommand)]
@@ -62,6 +62,9 @@ Examples:
   dohle remote claim --dry-run
   dohle remote claim --yes")]
     Claim {
+        /// Claim even if the store has uploads that this cluster lacks, or lacks some of its records
+        #[arg(long)]
+        accept_loss: bool,
         #[command(flatten)]
         dry_run: DryRun,
         /// Skip the confirmation prompt; a script must pass this flag
@@ -85,11 +88,12 @@ pub(super) async fn run(
         RemoteCommand::Check { topics, data } => {
             check(CheckRemoteRequest { topics, read_data: data }, admin, output, console).await
         }
-        RemoteCommand::Claim { dry_run, yes } => {
+        RemoteCommand::Claim { accept_loss, dry_run, yes } => {
             let validate_only = dry_run.is_set();
             let warning = "any other cluster that uses this directory in the store can lose its remote records";
             console.confirm_always(warning, yes || validate_only)?;
-            let claimed = admin.call_slow(CLAIM_TIMEOUT, client.claim(ClaimRemoteRequest { validate_only })).await?;
+            let request = ClaimRemoteRequest { validate_only, accept_loss };
+            let claimed = admin.call_slow(CLAIM_TIMEOUT, client.claim(request)).await?;
             Ok(render(&claimed, output, |claimed| {
                 let directory = printable(&claimed.directory);
                 let ownership = &claimed.previous_ownership;

@@ -86,14 +86,18 @@ impl RemoteStorage for RemoteStorageService {
     }
 
     async fn claim(&self, request: Request<ClaimRemoteRequest>) -> Result<Response<ClaimedRemote>, Status> {
-        let validate_only = request.into_inner().validate_only;
+        let ClaimRemoteRequest { validate_only, accept_loss } = request.into_inner();
         let (access, store) = self.find_store()?;
         let broker = self.node.broker()?.clone();
         let busy = |_| Status::failed_precondition("this node is already claiming the directory");
         let _permit = self.claim_turn.try_acquire().map_err(busy)?;
 
         let claim = async move {
-            if validate_only { Box::pin(validate_take(&broker)).await } else { Box::pin(take_store(&broker)).await }
+            if validate_only {
+                Box::pin(validate_take(&broker, accept_loss)).await
+            } else {
+                Box::pin(take_store(&broker, accept_loss)).await
+            }
         };
         let claimed = access.run(claim).await.ok_or_else(|| node_unavailable("this node is stopping"))?;
 

@@ -18,6 +18,7 @@ mod round;
 #[cfg(test)]
 mod store_tests;
 mod sweep;
+mod take_checks;
 
 pub use backup::BackupStatus;
 pub use check::{PartitionCheck, Problem, check_partition, check_with_progress, find_unknown};

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::claims::{Role, Step, begin_generation, next_step, sees_directory};
+use super::claims::{Role, Step, begin_generation, next_step};
+use super::take_checks::check_take;
 use crate::base::error::HintedError;
 use crate::base::ids::NodeId;
 use crate::broker::Broker;
@@ -15,15 +15,12 @@ use crate::controller::Command;
 use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::remote::{Claim, Ownership, RemoteStore};
-use crate::remote::{Bucket, MARKER_KEY, RemoteAccess, RemoteError, claim_key};
+use crate::remote::{Bucket, MARKER_KEY, RemoteAccess, claim_key};
 
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The most steps in one round. A broker that finishes another's claim and then makes its own needs seven.
 const MAX_STEPS: usize = 12;
-
-/// How many segment lists an operator's claim reads at once.
-const CONCURRENT_LISTS: usize = 8;
 
 /// The content of the marker, the claims and the notices, of which only the names matter.
 const OWNER_TEXT: &str = "A Dohle cluster uses this directory. Do not delete this object.\n";
@@ -167,23 +164,18 @@ struct PlannedTake {
 }
 
 /// Makes the checks of [`take_store`], and changes nothing.
-pub async fn validate_take(broker: &Broker) -> Result<(), HintedError> {
-    plan_take(broker).await.map(drop)
+pub async fn validate_take(broker: &Broker, accepts_loss: bool) -> Result<(), HintedError> {
+    plan_take(broker, accepts_loss).await.map(drop)
 }
 
-async fn plan_take(broker: &Broker) -> Result<PlannedTake, HintedError> {
+async fn plan_take(broker: &Broker, accepts_loss: bool) -> Result<PlannedTake, HintedError> {
     let no_url = || HintedError::new("this node has no object store").with_hint("set dohle.remote.url on every broker");
     let bucket = broker.remote().ok_or_else(no_url)?.bucket()?;
     let owner = bucket.read_owner().await?;
     let image = broker.image();
     let store = find_store(&image)?;
 
-    // The winner of a conflict deletes the loser's claims, so only without one do missing claims suggest a wrong URL.
-    let has_lost = store.ownership == Ownership::Foreign || store.is_outbid(&owner.claims);
-    let is_explained = sees_directory(store, &owner) || (owner.has_marker && has_lost);
-    if !is_explained {
-        Box::pin(require_lists(&bucket, &image)).await?;
-    }
+    Box::pin(check_take(&bucket, &image, store, &owner, accepts_loss)).await?;
     let number = begin_generation(store, &owner).ok_or_else(|| {
         HintedError::new("an object under owner/ in the store has a number that no claim can exceed")
             .with_hint("delete the claim or conflict notice with the highest number")
@@ -193,8 +185,8 @@ async fn plan_take(broker: &Broker) -> Result<PlannedTake, HintedError> {
 
 /// Makes this cluster the sole owner of its directory, on an operator's word that no other cluster needs it (T8). It
 /// also replaces a marker or claims that were deleted. It may be repeated after any failure.
-pub async fn take_store(broker: &Broker) -> Result<(), HintedError> {
-    let PlannedTake { bucket, number, has_marker } = plan_take(broker).await?;
+pub async fn take_store(broker: &Broker, accepts_loss: bool) -> Result<(), HintedError> {
+    let PlannedTake { bucket, number, has_marker } = plan_take(broker, accepts_loss).await?;
     if !has_marker {
         bucket.put(MARKER_KEY, OWNER_TEXT.into()).await?;
     }
@@ -213,33 +205,6 @@ pub async fn take_store(broker: &Broker) -> Result<(), HintedError> {
     }
     Err(HintedError::new("the claim was not confirmed, so another cluster may be claiming the directory too")
         .with_hint("stop the other cluster, then run `dohle remote claim` again"))
-}
-
-/// Fails unless the store has the segment list of every partition with remote records. If an empty or outdated
-/// directory were accepted, local retention would delete the last copies of the records that it lacks.
-async fn require_lists(bucket: &Bucket, image: &Image) -> Result<(), HintedError> {
-    let mut lists = Vec::new();
-    for (id, index, log) in image.remote().logs().filter(|(_, _, log)| log.has_records() && !log.is_recovered) {
-        if let (Some(topic), Some(version), Some(segments)) = (image.topics().get(id), log.version, log.segments) {
-            lists.push((Arc::clone(&topic.name), (id, index), version, segments.list));
-        }
-    }
-
-    for chunk in lists.chunks(CONCURRENT_LISTS) {
-        let mut reads = Vec::new();
-        for (_, key, version, checksum) in chunk {
-            reads.push(bucket.read_list(*key, *version, *checksum));
-        }
-        for ((name, (_, index), ..), result) in chunk.iter().zip(join_all(reads).await) {
-            if let Err(RemoteError::Missing(_)) = result {
-                return Err(HintedError::new(format!("the store lacks the remote records of {name}-{index}"))
-                    .with_hint("check that dohle.remote.url is right on this node, and that its directory is mounted")
-                    .with_hint("if the objects are lost for good, delete the topic or switch its tiering off"));
-            }
-            result?;
-        }
-    }
-    Ok(())
 }
 
 fn find_store(image: &Image) -> Result<&RemoteStore, HintedError> {

@@ -1,4 +1,4 @@
-//! Tests the sweep and the check against a store in memory.
+//! Tests the sweep, the check and the checks of an operator's claim against a store in memory.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,12 +7,14 @@ use bytes::Bytes;
 
 use super::check::{check_partition, find_unknown};
 use super::sweep::{Backlog, Planner, Sweep};
+use super::take_checks::check_take;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::object_store::tests::MemoryStore;
 use crate::log::EpochStart;
-use crate::metadata::Image;
-use crate::metadata::remote::{Ownership, Remote, RemoteLog, RemoteSegments, RemoteStore, UploadId};
+use crate::metadata::partitions::Partition;
+use crate::metadata::remote::{Ownership, Remote, RemoteLog, RemoteRecord, RemoteSegments, RemoteStore, UploadId};
+use crate::metadata::{Image, MetadataRecord};
 use crate::record::BatchBuilder;
 use crate::remote::{
     Bucket, MARKER_KEY, ObjectKind, PartitionKey, RemoteError, SegmentList, SegmentWriter, claim_key, conflict_key,
@@ -264,4 +266,46 @@ async fn the_check_names_each_missing_truncated_or_corrupt_object() {
     assert_eq!(find_unknown(&fixture.bucket, &Image::default()).await, Ok(vec![topic_prefix(TOPIC)]));
     fixture.store.set_down(true);
     assert_eq!(fixture.find_problems(log, false).await, [partition_prefix(KEY)]);
+}
+
+/// Returns the reason for which a foreign cluster with this remote log refuses a claim, or an empty text.
+async fn try_claim(fixture: &Fixture, log: Option<RemoteLog>, accepts_loss: bool) -> String {
+    let mut image = Image::default();
+    let partition = Partition { replicas: [NodeId(1)].into(), state: Default::default() };
+    let records = [
+        MetadataRecord::TopicCreated { topic: TOPIC, name: "orders".to_owned() },
+        MetadataRecord::PartitionsCreated { topic: TOPIC, first: KEY.1, partitions: vec![partition] },
+        MetadataRecord::Remote(RemoteRecord::LogsChanged { topic: TOPIC, logs: vec![(KEY.1, log)] }),
+    ];
+    for record in &records {
+        image.apply(MetadataIndex(1), record);
+    }
+    let owner = fixture.bucket.read_owner().await.unwrap();
+    let checked = check_take(&fixture.bucket, &image, &owned_store().surrendered(), &owner, accepts_loss).await;
+    checked.err().map(|error| error.message).unwrap_or_default()
+}
+
+#[tokio::test]
+async fn a_claim_is_refused_while_the_store_and_the_metadata_disagree() {
+    let fixture = Fixture::new();
+    let log = fixture.upload(KEY).await;
+    let recovered = Some(RemoteLog::UNKNOWN);
+    for known in [Some(log), recovered] {
+        assert_eq!(try_claim(&fixture, known, false).await, "");
+    }
+
+    // The cluster has started from disks that are older than its first upload, or than its last one.
+    let newer = object_key(KEY, id(40), ObjectKind::List);
+    assert!(try_claim(&fixture, None, false).await.contains("has uploads of orders-0"));
+    fixture.put(&newer);
+    assert!(try_claim(&fixture, Some(log), false).await.contains("has uploads of orders-0"));
+    fixture.remove(&newer);
+    fixture.remove(&object_key(KEY, id(30), ObjectKind::List));
+    assert!(try_claim(&fixture, Some(log), false).await.contains("lacks the remote records"));
+    assert_eq!(try_claim(&fixture, Some(log), true).await, "");
+
+    // The directory is not mounted.
+    fixture.store.objects().clear();
+    assert!(try_claim(&fixture, Some(log), true).await.contains("lacks the remote records"));
+    assert!(try_claim(&fixture, recovered, false).await.contains("has no marker"));
 }

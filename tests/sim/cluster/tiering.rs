@@ -128,7 +128,7 @@ pub async fn claim_after_recovery(cluster: &Cluster, host: &NodeHost, broker: &B
         sleep(Duration::from_millis(1_000 + 700 * host.index as u64)).await;
         let is_disputed = broker.image().remote().store().is_some_and(|store| store.ownership != Ownership::Sole);
         if is_disputed && cluster.replaced_metadata().is_some() {
-            let result = Box::pin(take_store(broker)).await;
+            let result = Box::pin(take_store(broker, true)).await;
             cluster.trace.with_source(host.name).event(format_args!("claimed the store: {result:?}"));
         }
     }

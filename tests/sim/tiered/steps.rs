@@ -265,11 +265,11 @@ pub fn has_ownership(image: &Image, ownership: Ownership) -> bool {
     image.remote().store().is_some_and(|store| store.ownership == ownership)
 }
 
-/// Runs `dohle remote claim`.
+/// Runs `dohle remote claim --accept-loss`, because a failed upload can look like one of lost metadata.
 pub fn claim_store(cluster: &mut TestCluster<'_>) -> Outcome {
     let host = Arc::clone(&cluster.hosts.all[cluster.random_below(cluster.size)]);
     run_on_node(cluster, &host, "claim the store", |broker: Broker| async move {
-        Box::pin(take_store(&broker)).await.map_err(|error| error.to_string())
+        Box::pin(take_store(&broker, true)).await.map_err(|error| error.to_string())
     })?;
     cluster.wait_for("the cluster is the sole owner", |image| has_ownership(image, Ownership::Sole))
 }
