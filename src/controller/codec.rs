@@ -126,7 +126,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         | Command::CreateRemoteStore { .. }
         | Command::RenewRemoteClaim { .. }
         | Command::ReportRemoteClaim { .. }
-        | Command::ReportRemoteWitness { .. }
+        | Command::ReportRemoteReader { .. }
         | Command::ForgetRemoteTopics { .. }
         | Command::TakeRemoteStore { .. }
         | Command::SkipSchemaIds { .. }

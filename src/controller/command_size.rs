@@ -156,7 +156,7 @@ impl CommandSize {
             | Command::CreateRemoteStore { .. }
             | Command::RenewRemoteClaim { .. }
             | Command::ReportRemoteClaim { .. }
-            | Command::ReportRemoteWitness { .. }
+            | Command::ReportRemoteReader { .. }
             | Command::ForgetRemoteTopics { .. }
             | Command::TakeRemoteStore { .. }
             | Command::SkipSchemaIds { .. }

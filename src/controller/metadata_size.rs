@@ -128,7 +128,7 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         | Command::CreateRemoteStore { .. }
         | Command::RenewRemoteClaim { .. }
         | Command::ReportRemoteClaim { .. }
-        | Command::ReportRemoteWitness { .. }
+        | Command::ReportRemoteReader { .. }
         | Command::ForgetRemoteTopics { .. }
         | Command::TakeRemoteStore { .. }
         | Command::SkipSchemaIds { .. }

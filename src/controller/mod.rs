@@ -323,10 +323,10 @@ pub enum Command {
         newest: u64,
     },
     /// Reports whether a broker saw the cluster's directory while `claim` was the current claim.
-    ReportRemoteWitness {
+    ReportRemoteReader {
         node: NodeId,
         claim: Claim,
-        is_witness: bool,
+        is_reader: bool,
     },
     /// Reports that the objects of purged topics have been deleted.
     ForgetRemoteTopics {
@@ -510,7 +510,7 @@ fn dispatch_after_bootstrap(draft: &mut Draft<'_>, command: &Command) -> Result<
         | Command::CreateRemoteStore { .. }
         | Command::RenewRemoteClaim { .. }
         | Command::ReportRemoteClaim { .. }
-        | Command::ReportRemoteWitness { .. }
+        | Command::ReportRemoteReader { .. }
         | Command::ForgetRemoteTopics { .. }
         | Command::TakeRemoteStore { .. }
         | Command::SkipSchemaIds { .. }
@@ -557,8 +557,8 @@ fn dispatch_remote(draft: &mut Draft<'_>, command: &Command) -> Result<(), Rejec
         Command::ReportRemoteClaim { claim, ownership, newest } => {
             remote_store::report_claim(draft, *claim, *ownership, *newest);
         }
-        Command::ReportRemoteWitness { node, claim, is_witness } => {
-            remote_store::report_witness(draft, *node, *claim, *is_witness);
+        Command::ReportRemoteReader { node, claim, is_reader } => {
+            remote_store::report_reader(draft, *node, *claim, *is_reader);
         }
         Command::ForgetRemoteTopics { topics } => remote_store::forget_topics(draft, topics),
         Command::TakeRemoteStore { node, number, token } => remote_store::take(draft, *node, *number, *token),

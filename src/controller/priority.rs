@@ -40,7 +40,7 @@ impl Command {
             | Self::CreateRemoteStore { .. }
             | Self::RenewRemoteClaim { .. }
             | Self::ReportRemoteClaim { .. }
-            | Self::ReportRemoteWitness { .. }
+            | Self::ReportRemoteReader { .. }
             | Self::ForgetRemoteTopics { .. }
             | Self::AllocateProducerIds { .. } => Priority::Routine,
 

@@ -1,4 +1,4 @@
-//! Handles the commands that change the cluster's directory in the store: its name, its claims and its witnesses.
+//! Handles the commands that change the cluster's directory in the store: its name, its claims and its readers.
 //!
 //! The rules for claims (T8) are methods of [`RemoteStore`]. This file adds what depends on the rest of the metadata.
 
@@ -40,9 +40,9 @@ pub(super) fn report_claim(draft: &mut Draft<'_>, claim: Claim, ownership: Owner
     change_store(draft, |store| store.reported(claim, ownership, newest));
 }
 
-pub(super) fn report_witness(draft: &mut Draft<'_>, node: NodeId, claim: Claim, is_witness: bool) {
+pub(super) fn report_reader(draft: &mut Draft<'_>, node: NodeId, claim: Claim, is_reader: bool) {
     if has_url(draft, node) {
-        change_store(draft, |store| store.witnessed(node, claim, is_witness));
+        change_store(draft, |store| store.with_reader(node, claim, is_reader));
     }
 }
 

@@ -225,7 +225,7 @@ impl Image {
             strays,
             log_reports,
         });
-        self.remove_remote_witness(id);
+        self.remove_remote_reader(id);
         Ok(())
     }
 
@@ -279,7 +279,7 @@ impl Image {
         require(node.is_fenced(), "cannot remove an unfenced node")?;
         self.hash.toggle(node.digest());
         self.remove_configs(&ConfigScope::Node(id));
-        self.remove_remote_witness(id);
+        self.remove_remote_reader(id);
         Ok(())
     }
 

@@ -132,8 +132,8 @@ pub struct RemoteStore {
     /// The index of the claim before the last verified one. A copy from before it has had a round to show itself.
     pub verified_index: MetadataIndex,
     pub ownership: Ownership,
-    /// The brokers that have seen the directory's marker since they last registered.
-    pub witnesses: BTreeSet<NodeId>,
+    /// The brokers that can read the directory, because they have seen its marker since they last registered.
+    pub readers: BTreeSet<NodeId>,
 }
 
 impl RemoteStore {
@@ -145,7 +145,7 @@ impl RemoteStore {
         let digest = digest.pair(self.keeper.0 as u32, flags).word(self.verified_index.0);
         let claims = std::iter::once(self.claim).chain(self.previous_claim);
         let digest = claims.fold(digest, |digest, it| digest.word(it.number).word(it.token).word(it.index.0));
-        self.witnesses.iter().fold(digest, |digest, node| digest.word(node.0 as u64))
+        self.readers.iter().fold(digest, |digest, node| digest.word(node.0 as u64))
     }
 }
 

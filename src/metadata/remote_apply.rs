@@ -61,10 +61,10 @@ impl Image {
     }
 
     /// Forgets that a node has seen the marker. Its next process may have another URL, or lack a mount (T7).
-    pub(super) fn remove_remote_witness(&mut self, node: NodeId) {
-        let Some(store) = self.remote.store().filter(|store| store.witnesses.contains(&node)) else { return };
+    pub(super) fn remove_remote_reader(&mut self, node: NodeId) {
+        let Some(store) = self.remote.store().filter(|store| store.readers.contains(&node)) else { return };
         let mut store = store.clone();
-        store.witnesses.remove(&node);
+        store.readers.remove(&node);
         self.put_remote_store(Arc::new(store));
     }
 

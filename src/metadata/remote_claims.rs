@@ -24,7 +24,7 @@ impl RemoteStore {
             is_claim_verified: false,
             verified_index: MetadataIndex(0),
             ownership: Ownership::Sole,
-            witnesses: BTreeSet::new(),
+            readers: BTreeSet::new(),
         }
     }
 
@@ -70,7 +70,7 @@ impl RemoteStore {
             previous_claim: None,
             keeper: node,
             is_claim_verified: false,
-            witnesses: BTreeSet::new(),
+            readers: BTreeSet::new(),
             ..self.clone()
         })
     }
@@ -81,15 +81,15 @@ impl RemoteStore {
     }
 
     /// Records whether `node` saw the directory while `claim` was the current one. Returns `None` if nothing changes.
-    pub(crate) fn witnessed(&self, node: NodeId, claim: Claim, is_witness: bool) -> Option<Self> {
+    pub(crate) fn with_reader(&self, node: NodeId, claim: Claim, is_reader: bool) -> Option<Self> {
         let is_recent = claim == self.claim || Some(claim) == self.previous_claim;
-        if !is_recent || self.witnesses.contains(&node) == is_witness {
+        if !is_recent || self.readers.contains(&node) == is_reader {
             return None;
         }
         let mut next = self.clone();
-        match is_witness {
-            true => next.witnesses.insert(node),
-            false => next.witnesses.remove(&node),
+        match is_reader {
+            true => next.readers.insert(node),
+            false => next.readers.remove(&node),
         };
         Some(next)
     }

@@ -56,7 +56,7 @@ fn encode_store(store: &RemoteStore) -> proto::RemoteStore {
         is_claim_verified: store.is_claim_verified,
         verified_index: store.verified_index.0,
         ownership: encode_ownership(store.ownership),
-        witnesses: store.witnesses.iter().map(|node| node.0).collect(),
+        readers: store.readers.iter().map(|node| node.0).collect(),
     }
 }
 
@@ -69,7 +69,7 @@ fn decode_store(it: proto::RemoteStore) -> Result<RemoteStore, MalformedRecord> 
         is_claim_verified: it.is_claim_verified,
         verified_index: MetadataIndex(it.verified_index),
         ownership: decode_ownership(it.ownership)?,
-        witnesses: it.witnesses.into_iter().map(NodeId).collect(),
+        readers: it.readers.into_iter().map(NodeId).collect(),
     })
 }
 

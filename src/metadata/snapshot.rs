@@ -41,7 +41,7 @@ pub fn records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
         .chain(owner_records(image))
         .chain(security_records(image))
         .chain(mirror_records(image))
-        // These come last, because a registration would remove its node from the witnesses.
+        // These come last, because a registration would remove its node from the readers.
         .chain(remote_records(image))
 }
 

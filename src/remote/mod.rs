@@ -33,7 +33,7 @@
 //!   not removed. Its start then moves only through the metadata, which needs no access to the store. Only the leader
 //!   moves the local start, and followers follow it. It moves it up to the start or, for local retention, to the end
 //!   of a remote segment whose id is below `RemoteStore::verified_index`, and then only if every replica is in
-//!   `RemoteStore::witnesses`. Followers never follow it past the remote end. A leader whose log starts after that end
+//!   `RemoteStore::readers`. Followers never follow it past the remote end. A leader whose log starts after that end
 //!   counts as damaged if an in-sync follower has the records in between.
 //! - **T5.** The leader reads an offset from the start up to the local start from the store. If that fails for any
 //!   reason, including a gap between the remote end and the local start, the reader gets a retriable storage error. It

@@ -48,7 +48,7 @@ fn store_state() -> RemoteStore {
         is_claim_verified: true,
         verified_index: MetadataIndex(40),
         ownership: Ownership::Sole,
-        witnesses: BTreeSet::new(),
+        readers: BTreeSet::new(),
     }
 }
 

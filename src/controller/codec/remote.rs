@@ -33,9 +33,9 @@ pub(super) fn encode_command(command: &Command) -> Option<proto::RemoteCommand> 
             let ownership = encode_ownership(*ownership);
             Action::ReportClaim(proto::ReportRemoteClaim { claim, ownership, newest: *newest })
         }
-        Command::ReportRemoteWitness { node, claim, is_witness } => {
+        Command::ReportRemoteReader { node, claim, is_reader } => {
             let claim = Some(encode_claim(*claim));
-            Action::ReportWitness(proto::ReportRemoteWitness { node_id: node.0, claim, is_witness: *is_witness })
+            Action::ReportReader(proto::ReportRemoteReader { node_id: node.0, claim, is_reader: *is_reader })
         }
         Command::ForgetRemoteTopics { topics } => {
             Action::ForgetTopics(RemoteTopics { topic_ids: encode_topic_ids(topics) })
@@ -75,9 +75,9 @@ pub(super) fn decode_command(command: proto::RemoteCommand) -> Result<Command, M
             let claim = decode_claim(it.claim.ok_or(MalformedRecord::Missing("claim"))?);
             Command::ReportRemoteClaim { claim, ownership: decode_ownership(it.ownership)?, newest: it.newest }
         }
-        Action::ReportWitness(it) => {
+        Action::ReportReader(it) => {
             let claim = decode_claim(it.claim.ok_or(MalformedRecord::Missing("claim"))?);
-            Command::ReportRemoteWitness { node: NodeId(it.node_id), claim, is_witness: it.is_witness }
+            Command::ReportRemoteReader { node: NodeId(it.node_id), claim, is_reader: it.is_reader }
         }
         Action::ForgetTopics(it) => Command::ForgetRemoteTopics { topics: decode_topic_ids(&it.topic_ids)? },
         Action::TakeStore(it) => {

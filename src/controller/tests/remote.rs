@@ -219,7 +219,7 @@ fn only_the_current_leader_changes_a_remote_log() {
 }
 
 #[test]
-fn claims_and_witnesses_ignore_late_and_repeated_commands() {
+fn claims_and_readers_ignore_late_and_repeated_commands() {
     let mut site = Site::new();
     site.world.join(registration(3), None);
     site.ignore(&create_store(2, "home.2"));
@@ -239,22 +239,22 @@ fn claims_and_witnesses_ignore_late_and_repeated_commands() {
     site.apply(&report(second, Ownership::Contested));
     assert_eq!((site.store().keeper, site.store().verified_index), (NodeId(2), first.index));
 
-    // A broker without the URL is no witness, and neither is a new process or a removed node.
-    let witness = |node| Command::ReportRemoteWitness { node: NodeId(node), claim: second, is_witness: true };
-    site.ignore(&witness(3));
-    site.apply(&witness(1));
-    site.apply(&witness(2));
+    // A broker without the URL is no reader, and neither is a new process or a removed node.
+    let reader = |node| Command::ReportRemoteReader { node: NodeId(node), claim: second, is_reader: true };
+    site.ignore(&reader(3));
+    site.apply(&reader(1));
+    site.apply(&reader(2));
     site.world.fence(2);
-    assert_eq!(site.store().witnesses.len(), 2);
+    assert_eq!(site.store().readers.len(), 2);
     site.start(1);
     site.world.run_ok(Command::Remove { node: NodeId(2), must_be_empty: false });
-    assert_eq!(site.store().witnesses.len(), 0);
+    assert_eq!(site.store().readers.len(), 0);
 
     let take = |node, number| Command::TakeRemoteStore { node: NodeId(node), number, token: 9 };
     site.ignore(&take(1, second.number));
     site.ignore(&take(3, 6));
     site.apply(&take(1, 6));
-    site.ignore(&witness(1));
+    site.ignore(&reader(1));
     site.apply(&report(site.store().claim, Ownership::Sole));
     assert_eq!(site.store().ownership, Ownership::Sole);
 }

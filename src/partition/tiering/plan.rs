@@ -265,7 +265,7 @@ impl Situation<'_> {
     /// Returns the index below which remote segments can stand in for local ones, if any can (T4).
     fn trusted_index(&self) -> Option<MetadataIndex> {
         let store = self.store.filter(|_| !self.is_foreign())?;
-        self.replicas.iter().all(|replica| store.witnesses.contains(replica)).then_some(store.verified_index)
+        self.replicas.iter().all(|replica| store.readers.contains(replica)).then_some(store.verified_index)
     }
 
     /// Returns the size of the segment that can be uploaded now, or `None` if no closed segment waits.

@@ -72,16 +72,16 @@ pub(super) fn next_step(node: NodeId, store: &RemoteStore, owner: &OwnerObjects,
         return if is_verified { renew } else { report(Ownership::Foreign) };
     }
 
-    let is_witness = sees_directory(store, owner);
-    if store.witnesses.contains(&node) != is_witness {
-        return Step::submit(Command::ReportRemoteWitness { node, claim, is_witness });
+    let is_reader = sees_directory(store, owner);
+    if store.readers.contains(&node) != is_reader {
+        return Step::submit(Command::ReportRemoteReader { node, claim, is_reader });
     }
 
     // A claim is written only next to the one before it, or by the node that an operator's command reached. Otherwise
-    // nodes whose URLs lead to different directories could each write it, and all become witnesses.
+    // nodes whose URLs lead to different directories could each write it, and all become readers.
     let is_keeper = store.keeper == node;
     let begins_generation = is_keeper && !is_verified && store.previous_claim.is_none() && owner.has_marker;
-    if !is_witness && !begins_generation {
+    if !is_reader && !begins_generation {
         return Step::Missing;
     }
 

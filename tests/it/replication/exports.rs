@@ -93,7 +93,7 @@ impl Leader {
             is_claim_verified: true,
             verified_index: MetadataIndex(0),
             ownership: Ownership::Sole,
-            witnesses: BTreeSet::new(),
+            readers: BTreeSet::new(),
         };
         let image = with_records(&Image::default(), &[MetadataRecord::Remote(RemoteRecord::StoreSet(Arc::new(state)))]);
         let (_, images) = watch::channel(Arc::new(image));

@@ -89,7 +89,7 @@ impl Case {
             is_claim_verified: true,
             verified_index: MetadataIndex(5_000),
             ownership: Ownership::Sole,
-            witnesses: REPLICAS.into(),
+            readers: REPLICAS.into(),
         };
         let end = local[local.len() - 1];
         Self {
@@ -279,7 +279,7 @@ fn local_retention_stops_at_the_end_of_a_verified_remote_segment() {
         ("other boundaries", shifted().retaining_locally(expiring(550)), 100, true, 300),
         ("the high watermark is behind", old().committed_to(450), 300, true, 400),
         ("no check is due", old().between_checks(), 300, false, 300),
-        ("a replica is no witness", old().with_store(|it| it.witnesses.retain(|id| id.0 != 3)), 300, false, 300),
+        ("a replica is no reader", old().with_store(|it| it.readers.retain(|id| id.0 != 3)), 300, false, 300),
         ("the store is foreign", old().foreign(), 300, false, 300),
         ("the store is contested", old().with_store(|it| it.ownership = Ownership::Contested), 500, false, 500),
         ("the broker has no store", old().without_store(), 300, false, 300),

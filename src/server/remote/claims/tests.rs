@@ -72,7 +72,7 @@ impl Cluster {
         let next = match *command {
             Command::RenewRemoteClaim { node, previous, token } => store.renewed(node, previous, token, index),
             Command::ReportRemoteClaim { claim, ownership, newest } => store.reported(claim, ownership, newest),
-            Command::ReportRemoteWitness { node, claim, is_witness } => store.witnessed(node, claim, is_witness),
+            Command::ReportRemoteReader { node, claim, is_reader } => store.with_reader(node, claim, is_reader),
             Command::TakeRemoteStore { node, number, token } => store.taken(node, number, token, index),
             _ => unreachable!("unexpected command {command:?}"),
         };
@@ -241,7 +241,7 @@ fn a_single_cluster_never_doubts_its_ownership() {
 
         assert!(model.clusters[0].history.iter().all(|store| store.ownership == Ownership::Sole), "seed {seed}");
         assert!(model.store(0).verified_index > before && model.may_delete(0), "seed {seed}");
-        assert_eq!(model.store(0).witnesses.len(), NODES, "seed {seed}");
+        assert_eq!(model.store(0).readers.len(), NODES, "seed {seed}");
         assert_eq!(model.directories[0].claims.len(), 2, "seed {seed}");
     }
 }
@@ -367,7 +367,7 @@ fn a_recovered_cluster_never_contests_itself() {
 }
 
 #[test]
-fn only_nodes_that_share_the_directory_are_witnesses() {
+fn only_nodes_that_share_the_directory_are_readers() {
     for seed in 0..SEEDS {
         // The other directory is empty, or an old copy.
         let mut model = Model::new(seed);
@@ -384,7 +384,7 @@ fn only_nodes_that_share_the_directory_are_witnesses() {
         model.deliver_all();
         model.settle(0);
 
-        assert_eq!(model.store(0).witnesses, BTreeSet::from([NodeId(0), NodeId(1)]), "seed {seed}");
+        assert_eq!(model.store(0).readers, BTreeSet::from([NodeId(0), NodeId(1)]), "seed {seed}");
         assert_eq!(model.directories[1].list(), other, "seed {seed}");
     }
 }
@@ -399,11 +399,11 @@ fn a_deleted_marker_or_claim_stops_everything_until_an_operator_claims() {
         damage(&mut model.directories[0]);
         model.settle(0);
         assert_eq!(model.store(0).claim, claim);
-        assert!(model.store(0).witnesses.is_empty() && !model.may_delete(0));
+        assert!(model.store(0).readers.is_empty() && !model.may_delete(0));
 
         model.take_now(0, 0);
         model.settle(0);
-        assert!(model.store(0).witnesses.len() == NODES && model.may_delete(0));
+        assert!(model.store(0).readers.len() == NODES && model.may_delete(0));
     }
 }
 
