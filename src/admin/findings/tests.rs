@@ -171,7 +171,7 @@ fn block_uploads_by_outage(state: &mut ClusterState) {
     keeper(state).backup_age_ms = Some(20 * MINUTE_MS);
 }
 
-fn configure_orders(state: &mut ClusterState, key: &str, value: &str) {
+fn configure_orders(state: &mut ClusterState, key: &'static str, value: &'static str) {
     let scope = ConfigScope::Topic(state.image.topics().named("orders").unwrap().id);
     apply(state, &MetadataRecord::ConfigSet { scope, key: key.into(), value: value.into() });
 }

@@ -163,7 +163,8 @@ impl Topic {
     #[track_caller]
     pub fn wait_for_offset(&self, timestamp: i64, expected: i64) {
         let look_up = || self.try_look_up(timestamp).map(|found| found.offset);
-        poll_until(&format!("{timestamp} leads to offset {expected}"), look_up, |found| *found == Ok(expected));
+        poll_until(&format!("{timestamp} leads to offset {expected}"), look_up, |found| *found == Ok(expected))
+            .unwrap();
     }
 
     /// Waits until the leader has only the tail on its disk.
