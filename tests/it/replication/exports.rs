@@ -118,6 +118,24 @@ impl Leader {
         self.partition.configure(usual, &sole_leader(0)).unwrap();
     }
 
+    fn begin_transaction(&self) {
+        let partition = &self.partition;
+        partition.mark_verified(partition.begin_verification(PRODUCER, PRODUCER_EPOCH, None).unwrap());
+        let builder = BatchBuilder::transactional(PRODUCER, PRODUCER_EPOCH, 0);
+        drop(partition.produce(vec![builder.record(WallMillis(1), None, None, &[]).build()], Acks::Leader).unwrap());
+    }
+
+    fn abort_transaction(&self) {
+        let abort = TransactionMarker {
+            producer: PRODUCER,
+            epoch: PRODUCER_EPOCH,
+            coordinator_epoch: 0,
+            is_commit: false,
+            version: 1,
+        };
+        self.partition.append_marker(&abort).unwrap();
+    }
+
     fn begin(&self, from: i64) -> Option<SegmentExport> {
         self.partition.begin_export(LeaderEpoch(0), Offset(from)).unwrap()
     }
@@ -172,21 +190,11 @@ fn an_upload_waits_for_transactions_and_needs_no_local_snapshot() {
     for has_snapshots in [true, false] {
         // The transaction has the offsets 0 and 3, and the segments begin at 0, 1 and 2.
         let leader = Leader::start();
-        let partition = &leader.partition;
-        partition.mark_verified(partition.begin_verification(PRODUCER, PRODUCER_EPOCH, None).unwrap());
-        let builder = BatchBuilder::transactional(PRODUCER, PRODUCER_EPOCH, 0);
-        drop(partition.produce(vec![builder.record(WallMillis(1), None, None, &[]).build()], Acks::Leader).unwrap());
+        leader.begin_transaction();
         leader.roll();
         leader.roll();
         assert!(leader.begin(0).is_none(), "the transaction is still open");
-        let abort = TransactionMarker {
-            producer: PRODUCER,
-            epoch: PRODUCER_EPOCH,
-            coordinator_epoch: 0,
-            is_commit: false,
-            version: 1,
-        };
-        partition.append_marker(&abort).unwrap();
+        leader.abort_transaction();
 
         if !has_snapshots {
             for base in [1, 2] {
@@ -234,6 +242,26 @@ fn a_damaged_leader_epoch_is_reported_although_no_checksum_covers_it() {
     assert!(matches!(leader.upload(leader.begin(0)), Err(ExportError::Local(_))));
     assert!(leader.has_reported_damage());
     assert!(leader.store.objects.lock().is_empty());
+}
+
+#[test]
+fn a_damaged_transaction_index_is_reported_even_if_the_marker_is_in_a_later_segment() {
+    // The entry's producer id, first offset and marker offset end at these positions.
+    for position in [9, 17, 25] {
+        // The transaction has the offsets 0 and 3, and the segments begin at 0, 1, 2 and 4.
+        let leader = Leader::start();
+        leader.begin_transaction();
+        leader.roll();
+        leader.roll();
+        leader.abort_transaction();
+        leader.roll();
+        let file = leader.node.context.world.disk.open(&leader.path(2, "txnindex"), OpenMode::Write).unwrap();
+        file.write_at(&[IoSlice::new(&[2])], position).unwrap();
+
+        assert!(matches!(leader.upload(leader.begin(0)), Err(ExportError::Local(_))), "position {position}");
+        assert!(leader.has_reported_damage());
+        assert!(leader.store.objects.lock().is_empty());
+    }
 }
 
 #[test]
