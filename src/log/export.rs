@@ -68,6 +68,13 @@ impl Log {
         Ok(Some(LogExport { from, end, retention_timestamp, epochs, rewrites: self.count_rewrites() }))
     }
 
+    /// Describes the rest of the segment that holds `from`, which may be the active one, so that `export` can look
+    /// beyond its end. The result is empty at the log end.
+    pub(crate) fn continue_export(&self, export: &LogExport, from: Offset) -> LogExport {
+        let end = self.segments.get(self.segment_index(from) + 1).map_or(self.log_end, |next| next.base());
+        LogExport { from, end, epochs: self.epochs_from(from), ..*export }
+    }
+
     /// Returns whether the log still has the batches that it had when `export` began, from `position` onwards. Appends
     /// and rolls do not matter, so the export of a busy log can finish.
     pub(crate) fn is_export_current(&self, export: &LogExport, position: Offset) -> bool {

@@ -1,7 +1,8 @@
 //! Copies a closed segment of a leader's log to the store, as one remote segment (T3).
 //!
-//! The segment is read twice. The first pass verifies every batch and replays the producer state, and the second one
-//! uploads. A damaged segment therefore leaves nothing in the store, however often it is tried.
+//! The segment is read twice. The first pass verifies every batch and the aborted transactions, and replays the
+//! producer state. The second one uploads. A damaged segment therefore leaves nothing in the store, however often it is
+//! tried.
 //!
 //! The upload runs on a thread that all disks share, so it takes the partition lock only on a worker of the partition's
 //! own disk. It ends as soon as the log has changed under it, or this replica no longer leads in the same epoch.
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::abort_check::AbortCheck;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::{EpochStart, ExportEpochs, Log, LogError, LogExport, LogSlice, ProducerEntry, ProducerVisitor};
 use crate::metadata::remote::UploadId;
@@ -52,6 +54,7 @@ struct Source {
 struct Scan {
     position: Offset,
     epochs: ExportEpochs,
+    aborts: AbortCheck,
     producers: ProducerLoader,
     /// The offset of the snapshot that `producers` started with.
     replay_from: Offset,
@@ -101,8 +104,11 @@ impl SegmentExport {
         let (aborted, end) = self.on_worker(Source::find_aborted).await?;
         let mut range = self.0.range.clone();
         range.end = end;
-        let export = Self(Arc::new(Source { partition: Arc::clone(&self.0.partition), epoch: self.0.epoch, range }));
-        export.write(access, id, aborted).await
+        self.with_range(range).write(access, id, aborted).await
+    }
+
+    fn with_range(&self, range: LogExport) -> Self {
+        Self(Arc::new(Source { partition: Arc::clone(&self.0.partition), epoch: self.0.epoch, range }))
     }
 
     async fn write(
@@ -113,7 +119,7 @@ impl SegmentExport {
     ) -> Result<(RemoteSegment, Vec<EpochStart>), ExportError> {
         let bucket = access.bucket()?;
         let range = &self.0.range;
-        let (base, producers) = self.scan().await?;
+        let (base, producers) = Box::pin(self.scan(AbortCheck::new(&aborted, range.end))).await?;
 
         let partition = &self.0.partition;
         let mut writer = SegmentWriter::new(&bucket, (partition.topic, partition.index), id, base);
@@ -135,12 +141,38 @@ impl SegmentExport {
     }
 
     /// Runs the first pass. Returns the base of the remote segment, and the producer state at its end.
-    async fn scan(&self) -> Result<(Offset, Vec<ProducerEntry>), ExportError> {
-        let mut scan = self.on_worker(Source::begin_scan).await?;
+    async fn scan(&self, aborts: AbortCheck) -> Result<(Offset, Vec<ProducerEntry>), ExportError> {
+        let mut scan = self.on_worker(move |source| source.begin_scan(aborts)).await?;
         while scan.position < self.end() {
             scan = self.on_worker(move |source| source.continue_scan(scan)).await?;
         }
+        let scan = self.find_markers(scan).await?;
+        if !scan.aborts.finish() {
+            return Err(self.0.report_loss("its transaction index names a marker that it lacks".to_owned()));
+        }
         Ok((scan.base, scan.producers.into_snapshot(self.end())))
+    }
+
+    /// Reads on until every transaction with exported records has ended.
+    async fn find_markers(&self, mut scan: Box<Scan>) -> Result<Box<Scan>, ExportError> {
+        while scan.aborts.awaits_marker() {
+            let position = scan.position;
+            let (range, snapshot) = self.on_worker(move |source| source.find_later_segment(position)).await?;
+            if range.end <= position {
+                break;
+            }
+
+            // Without this, a long transaction would have each of its segments read once for every earlier one.
+            if snapshot.is_some_and(|snapshot| scan.aborts.can_skip_to(&snapshot)) {
+                scan.position = range.end;
+            }
+            scan.epochs = range.begin_epochs();
+            let later = self.with_range(range);
+            while scan.aborts.awaits_marker() && scan.position < later.end() {
+                scan = later.on_worker(move |source| source.check_next(&mut scan).map(|_| scan)).await?;
+            }
+        }
+        Ok(scan)
     }
 
     async fn on_worker<T: Send + 'static>(
@@ -165,7 +197,7 @@ impl Source {
     }
 
     /// The snapshot at the segment's end is often missing, because only the first append after a roll writes it.
-    fn begin_scan(&self) -> Result<Box<Scan>, ExportError> {
+    fn begin_scan(&self, aborts: AbortCheck) -> Result<Box<Scan>, ExportError> {
         let from = self.range.from;
         let (found, _) = self.step(from, |log| Ok(log.search_snapshot(&self.range)), |search| search.run())?;
         let (replay_from, snapshot) = found;
@@ -176,12 +208,11 @@ impl Source {
             None => producers.visit_log_start(replay_from),
         }
         let epochs = self.range.begin_epochs();
-        Ok(Box::new(Scan { position: replay_from.min(from), epochs, producers, replay_from, base: from }))
+        Ok(Box::new(Scan { position: replay_from.min(from), epochs, aborts, producers, replay_from, base: from }))
     }
 
     fn continue_scan(&self, mut scan: Box<Scan>) -> Result<Box<Scan>, ExportError> {
-        let (slice, batches) = self.read(scan.position, &mut scan.epochs)?;
-        for batch in &batches {
+        for batch in &self.check_next(&mut scan)? {
             let header = batch.header();
             if header.next_offset() > scan.replay_from {
                 scan.producers.visit_batch(header, EndTxnMarker::from_batch(batch));
@@ -190,8 +221,36 @@ impl Source {
                 scan.base = scan.base.min(header.base_offset);
             }
         }
-        scan.position = slice.next;
         Ok(scan)
+    }
+
+    /// Reads the next batches, and compares them with the aborted transactions.
+    fn check_next(&self, scan: &mut Scan) -> Result<Vec<Batch>, ExportError> {
+        let (slice, batches) = self.read(scan.position, &mut scan.epochs)?;
+        for batch in batches.iter().filter(|batch| batch.header().next_offset() > self.range.from) {
+            let outcome = EndTxnMarker::from_batch(batch).map(|marker| marker.outcome);
+            if !scan.aborts.add_batch(batch.header(), outcome) {
+                let offset = batch.header().base_offset;
+                return Err(
+                    self.report_loss(format!("the marker at offset {offset} contradicts the transaction index"))
+                );
+            }
+        }
+        scan.position = slice.next;
+        Ok(batches)
+    }
+
+    /// Returns the rest of the segment that holds `from`, and the producer snapshot at its end if there is one.
+    fn find_later_segment(&self, from: Offset) -> Result<(LogExport, Option<Vec<ProducerEntry>>), ExportError> {
+        let range = self.lock_if_current(from)?.log.continue_export(&self.range, from);
+        let ((at, snapshot), _) = self.step(from, |log| Ok(log.search_snapshot(&range)), |search| search.run())?;
+        let snapshot = snapshot.filter(|_| at == range.end);
+        Ok((range, snapshot))
+    }
+
+    fn report_loss(&self, reason: String) -> ExportError {
+        self.partition.report_loss(&reason);
+        PartitionError::Storage(reason).into()
     }
 
     /// Reads and verifies at least one batch, from the one that holds or follows `position`.
@@ -205,8 +264,7 @@ impl Source {
         for header in batches.iter().map(Batch::header) {
             if !epochs.add_batch(header) {
                 let reason = format!("the batch at offset {} contradicts the log's leader epochs", header.base_offset);
-                self.partition.report_loss(&reason);
-                return Err(PartitionError::Storage(reason).into());
+                return Err(self.report_loss(reason));
             }
         }
         Ok((slice, batches))

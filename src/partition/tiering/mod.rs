@@ -9,6 +9,7 @@
 //! The *start* is what clients see. The *local start* is `Log::log_start`. They are the same unless the partition has a
 //! remote log.
 
+mod abort_check;
 pub(super) mod adoption;
 pub(crate) mod cache;
 mod chunk;
