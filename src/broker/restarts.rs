@@ -19,7 +19,9 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::controller::{Command, RemoteAction, RemoteLogChange};
 use crate::metadata::remote::RemoteLog;
-use crate::partition::{Partition, PartitionError, RestartStep, RestartWork, StartState, find_adoptable_list};
+use crate::partition::{
+    Partition, PartitionError, RecoveredList, RestartStep, RestartWork, StartState, find_recovered_list,
+};
 use crate::remote::{RemoteAccess, RemoteError};
 
 /// The range of the pause before a step is repeated. It stays short, because the partition may be unavailable.
@@ -164,23 +166,27 @@ impl Restart {
         Ok(start)
     }
 
-    /// Commits the segment list that the recovered metadata has lost, or confirms that there is none.
+    /// Commits the segment list that the recovered metadata has lost, drops one that was deleted since, or confirms it.
     async fn adopt(&self, remote: RemoteLog, leader_epoch: LeaderEpoch) -> Result<(), StepError> {
         let access = self.access()?;
         let partition = Arc::clone(&self.partition);
-        let search = async move { find_adoptable_list(&access, &partition, false).await };
+        let search = async move { find_recovered_list(&access, &partition).await };
         let action = match self.read_store(search).await? {
             // This leader's records would follow ones of a later epoch.
-            Some((list, _)) if list.leader_epoch >= leader_epoch => {
+            RecoveredList::Newer(list, _) if list.leader_epoch >= leader_epoch => {
                 return Err(StepError::LaterEpoch(list.leader_epoch));
             }
-            Some((list, segments)) => RemoteAction::Commit {
+            RecoveredList::Newer(list, segments) => RemoteAction::Commit {
                 previous: remote.version,
                 version: list.version,
                 start: list.start,
                 segments: Some(segments),
             },
-            None => RemoteAction::Confirm,
+            RecoveredList::Deleted { start } => match remote.version {
+                Some(version) => RemoteAction::Commit { previous: Some(version), version, start, segments: None },
+                None => return Ok(()), // the metadata has changed since this step was planned
+            },
+            RecoveredList::Unchanged => RemoteAction::Confirm,
         };
 
         let topic = self.partition.topic;
@@ -195,7 +201,15 @@ impl Restart {
         if recorded.is_some_and(|log| log.is_recovered) {
             return Err(StepError::NotCommitted("it has ignored the request".to_owned()));
         }
-        if let RemoteAction::Commit { version, .. } = action {
+        if let RemoteAction::Commit { start, segments: None, .. } = action {
+            warn!(
+                event = "remote.list_dropped",
+                topic = %self.partition.name,
+                partition = %index,
+                %start,
+                "gave up the remote records that the recovered metadata named, because the store no longer has them"
+            );
+        } else if let RemoteAction::Commit { version, .. } = action {
             info!(
                 event = "remote.list_adopted",
                 topic = %self.partition.name,

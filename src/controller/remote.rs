@@ -32,7 +32,8 @@ pub struct RemoteLogChange {
 /// A change to a remote log. `previous` is the version that the attempt was built on, even that of a removed log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RemoteAction {
-    /// Replaces the segment list. Neither the start nor the end falls.
+    /// Replaces the segment list. Neither the start nor the end falls, except that a recovered log may drop a list
+    /// which the store no longer has. That keeps the version, so that `dohle remote claim` notices if the list returns.
     Commit { previous: Option<UploadId>, version: UploadId, start: Offset, segments: Option<RemoteSegments> },
     /// Raises the start. Creates the remote log if there is none, or revives a removed one without its segments.
     AdvanceStart(Offset),
@@ -100,7 +101,9 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
             // Another cluster may delete what this one has uploaded to a foreign directory. But lost metadata makes the
             // directory look foreign too, and a recovered log must adopt its newest list before it has a leader.
             let may_commit = conditions.ownership.is_some_and(|it| it != Ownership::Foreign || old.is_recovered);
-            let is_accepted = may_commit && follows(previous, version) && new.is_valid() && new.end() >= old.end();
+            let is_next = follows(previous, version) && new.end() >= old.end();
+            let drops_list = is_live && old.is_recovered && segments.is_none() && new.version == old.version;
+            let is_accepted = may_commit && new.is_valid() && (is_next || drops_list);
             if is_accepted { Some(new) } else { current }
         }
         RemoteAction::AdvanceStart(start) => {
@@ -264,6 +267,7 @@ mod tests {
             (live, commit(3, 9, 50, 0), ENABLED, Some(log(9, 50, 0))),
             (Some(removed(3)), commit(3, 4, 2, 5), ENABLED, Some(log(4, 2, 5))),
             (live.map(recovered), commit(3, 4, 10, 60), FOREIGN, Some(log(4, 10, 60))),
+            (live.map(recovered), commit(3, 3, 30, 0), FOREIGN, Some(log(3, 30, 0))),
             (None, AdvanceStart(Offset(7)), NO_STORE, Some(log(0, 7, 0))),
             (None, AdvanceStart(Offset(-7)), ENABLED, Some(log(0, 0, 0))),
             (live, AdvanceStart(Offset(70)), DISABLED, Some(log(3, 70, 50))),
@@ -291,6 +295,8 @@ mod tests {
             ("the version is from the future", live, commit(3, 10, 10, 60), ENABLED),
             ("the end would fall", live, commit(3, 4, 10, 49), ENABLED),
             ("visible records would be dropped", live, commit(3, 4, 49, 0), ENABLED),
+            ("only a recovered log can lack its list", live, commit(3, 3, 30, 0), ENABLED),
+            ("another list was deleted", live.map(recovered), commit(2, 2, 30, 0), FOREIGN),
             ("the directory is foreign", live, commit(3, 4, 10, 60), FOREIGN),
             ("there is no directory", None, commit(0, 4, 0, 60), NO_STORE),
             ("tiering is off", None, commit(0, 4, 0, 60), DISABLED),

@@ -109,7 +109,7 @@ impl<'a> Attempt<'a> {
         }
         let access = Arc::clone(&self.access);
         let partition = Arc::clone(&self.context.partition);
-        let search = async move { Box::pin(find_adoptable_list(&access, &partition, true)).await };
+        let search = async move { Box::pin(find_adoptable_list(&access, &partition)).await };
         let found = self.access.run(search).await.ok_or(JobError::Outdated)??;
 
         let removed_version = self.recorded.and_then(|log| log.version);

@@ -32,19 +32,49 @@ struct LogHistory {
     remote: Option<RemoteLog>,
 }
 
+/// What the store has of a recovered remote log.
+pub(crate) enum RecoveredList {
+    Newer(SegmentList, RemoteSegments),
+    Unchanged,
+    /// The lost metadata has given up the segments, and the keeper has deleted them. The records now begin at `start`.
+    Deleted {
+        start: Offset,
+    },
+}
+
+/// Compares a recovered remote log with the store. Fails and locks like [`find_adoptable_list`].
+pub(crate) async fn find_recovered_list(
+    access: &RemoteAccess,
+    partition: &Arc<Partition>,
+) -> Result<RecoveredList, RemoteError> {
+    let bucket = access.bucket()?;
+    let (objects, history) = survey(&bucket, partition).await?;
+    let start = history.start_after_deletion(&objects);
+    let newer = choose_list(&bucket, (partition.topic, partition.index), objects, &history, false).await?;
+    Ok(match (newer, start) {
+        (Some((list, segments)), _) => RecoveredList::Newer(list, segments),
+        (None, Some(start)) => RecoveredList::Deleted { start },
+        (None, None) => RecoveredList::Unchanged,
+    })
+}
+
 /// Returns the newest segment list in the store that is newer than the partition's remote log, and whose records no
-/// later leader has replaced. With `must_continue`, the local log must also continue the list.
+/// later leader has replaced. The local log must also continue the list.
 ///
 /// Fails if the newest list is corrupt, because passing over it could give up its records. Takes the partition lock
 /// only on a worker, so it may run on the store's reactor.
 pub(crate) async fn find_adoptable_list(
     access: &RemoteAccess,
     partition: &Arc<Partition>,
-    must_continue: bool,
 ) -> Result<Option<(SegmentList, RemoteSegments)>, RemoteError> {
-    let key = (partition.topic, partition.index);
     let bucket = access.bucket()?;
-    let objects = bucket.list_partition(key).await?;
+    let (objects, history) = survey(&bucket, partition).await?;
+    choose_list(&bucket, (partition.topic, partition.index), objects, &history, true).await
+}
+
+/// Returns what the store and the replica have of a partition.
+async fn survey(bucket: &Bucket, partition: &Arc<Partition>) -> Result<(Vec<RemoteObject>, LogHistory), RemoteError> {
+    let objects = bucket.list_partition((partition.topic, partition.index)).await?;
 
     // A directory that is not mounted looks like a store without any list (T7).
     if !bucket.read_owner().await?.has_marker {
@@ -55,7 +85,7 @@ pub(crate) async fn find_adoptable_list(
     let worker = partition.export_worker();
     let history = timeout(DISK_TIMEOUT, worker.call(move || LogHistory::of(&replica))).await;
     let history = history.map_err(|_| RemoteError::Unavailable("the partition's disk does not respond".to_owned()))?;
-    choose_list(&bucket, key, objects, &history, must_continue).await
+    Ok((objects, history))
 }
 
 async fn choose_list(
@@ -119,6 +149,19 @@ impl LogHistory {
         let state = partition.lock();
         let log = &state.log;
         Self { start: log.log_start(), end: log.log_end(), epochs: log.epochs().to_vec(), remote: state.remote }
+    }
+
+    /// Returns the new start if `objects` has nothing left of the remote segments. If only some are missing, that is
+    /// damage, which an operator can repair.
+    fn start_after_deletion(&self, objects: &[RemoteObject]) -> Option<Offset> {
+        let remote = self.remote.filter(|remote| remote.segments.is_some())?;
+        if objects.iter().filter_map(|object| object.name).any(|(id, _)| Some(id) <= remote.version) {
+            return None;
+        }
+
+        // Switching tiering off keeps the local records. But no uploaded offset may be assigned again (T6).
+        let end = remote.end();
+        Some(if self.end < end { end } else { self.start.clamp(remote.start, end) })
     }
 
     /// Returns whether `list`, whose segments end at `end`, can become the remote log of this log.
@@ -188,6 +231,26 @@ mod tests {
             let chosen = choose_list(&bucket, key, objects, &history(0, 0, &[]), false).await;
             let adopted = chosen.ok().map(|found| found.map(|(list, _)| list));
             assert_eq!(adopted, is_passed_over.then(|| Some(list())), "index {index}");
+        }
+    }
+
+    #[test]
+    fn deleted_segments_are_given_up_but_no_local_record_is() {
+        let version = list().version;
+        let segments = Some(RemoteSegments { end: Offset(100), ..RemoteSegments::default() });
+        let remote = Some(RemoteLog { start: Offset(20), version: Some(version), segments, ..RemoteLog::default() });
+        for (case, (start, end), index, expected) in [
+            ("an object is left", (60, 120), 7, None),
+            ("an older object is left", (60, 120), 6, None),
+            ("the log has some of the records", (60, 120), 8, Some(60)),
+            ("the log has deleted records", (0, 120), 8, Some(20)),
+            ("the log starts later", (110, 120), 8, Some(100)),
+            ("the log is too short", (60, 90), 8, Some(100)),
+        ] {
+            let name = Some((UploadId { index: MetadataIndex(index), ..version }, ObjectKind::Summary));
+            let objects = [RemoteObject { key: String::new(), size: 1, name }];
+            let log = LogHistory { remote, ..history(start, end, &[]) };
+            assert_eq!(log.start_after_deletion(&objects), expected.map(Offset), "{case}");
         }
     }
 

@@ -115,7 +115,9 @@ async fn find_newer_list(
                 let log = image.remote().log(topic, *index).unwrap_or_default();
                 if !log.is_recovered {
                     let known = log.version.map_or(shared, |version| version.max(shared));
-                    searches.push(find_list_after(bucket, (topic, *index), known));
+                    // A list that was dropped after a recovery can return, if the bucket was still being copied.
+                    let dropped = log.version.filter(|_| log.segments.is_none());
+                    searches.push(find_list_after(bucket, (topic, *index), known, dropped));
                 }
             }
             for result in join_all(searches).await {
@@ -128,13 +130,15 @@ async fn find_newer_list(
     Ok(None)
 }
 
-/// Returns `key` if the partition has a segment list with a later id than `known`.
+/// Returns `key` if the partition has a segment list with a later id than `known`, or with the id `dropped`.
 async fn find_list_after(
     bucket: &Bucket,
     key: PartitionKey,
     known: UploadId,
+    dropped: Option<UploadId>,
 ) -> Result<Option<PartitionKey>, RemoteError> {
     let objects = bucket.list_partition(key).await?;
-    let has_later = objects.iter().any(|object| matches!(object.name, Some((id, ObjectKind::List)) if id > known));
+    let is_unknown = |id: UploadId| id > known || Some(id) == dropped;
+    let has_later = objects.iter().any(|object| matches!(object.name, Some((id, ObjectKind::List)) if is_unknown(id)));
     Ok(has_later.then_some(key))
 }
