@@ -40,6 +40,8 @@ pub struct RemoteAccess {
     store: Arc<dyn ObjectStore>,
     stats: Arc<RemoteStats>,
     read_state: Box<dyn Fn() -> Option<RemoteStore> + Send + Sync>,
+    /// `None` only in unit tests.
+    images: Option<watch::Receiver<Arc<Image>>>,
     transfers: Transfers,
     lists: Arc<Mutex<ListCache>>,
     list_loads: Arc<Semaphore>,
@@ -66,6 +68,7 @@ impl RemoteAccess {
             url: url.to_owned(),
             store,
             stats: Arc::default(),
+            images: Some(images.clone()),
             read_state: Box::new(move || images.borrow().remote().store().cloned()),
             transfers: Transfers::new(executor),
             lists: Arc::default(),
@@ -84,6 +87,7 @@ impl RemoteAccess {
             store,
             stats: Arc::default(),
             read_state: Box::new(move || Some(state.clone())),
+            images: None,
             transfers: Transfers::on_test_runtime(),
             lists: Arc::default(),
             list_loads: Arc::new(Semaphore::new(MAX_LIST_LOADS)),
@@ -114,7 +118,9 @@ impl RemoteAccess {
         let Some(state) = self.store_state() else {
             return Err(RemoteError::Unavailable("the cluster has not chosen its directory yet".to_owned()));
         };
-        Ok(Bucket::new(Arc::clone(&self.store), &state.directory, Arc::clone(&self.stats)))
+        let mut bucket = Bucket::new(Arc::clone(&self.store), &state.directory, Arc::clone(&self.stats));
+        bucket.images.clone_from(&self.images);
+        Ok(bucket)
     }
 
     /// Starts a task on the thread of the transfers. This never waits, and works on any thread.

@@ -8,15 +8,18 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tokio::sync::watch;
 
 use super::encoding::{self, checksum_of};
 use super::error::{Defect, RemoteError};
+use super::garbage::{Part, is_needed};
 use super::keys::{ObjectKind, PartitionKey, object_key, parse_object_name, partition_prefix};
 use super::segment_list::{RemoteSegment, SegmentList};
 use super::stats::{Operation, RemoteStats};
 use super::summary::{Block, Summary};
 use crate::base::object_store::{ObjectInfo, ObjectStore};
 use crate::log::{ProducerEntry, decode_snapshot};
+use crate::metadata::Image;
 use crate::metadata::remote::{Checksum, RemoteSegments, UploadId};
 
 /// The most objects in the listing of one partition, which is enough for about 12 TB of records.
@@ -29,6 +32,8 @@ pub struct Bucket {
     /// The name of the directory and a slash.
     prefix: Arc<str>,
     stats: Arc<RemoteStats>,
+    /// The metadata of the cluster that owns the directory. Without it, every missing object counts as damage.
+    pub(super) images: Option<watch::Receiver<Arc<Image>>>,
 }
 
 /// An object in the directory of a partition.
@@ -42,7 +47,7 @@ pub struct RemoteObject {
 
 impl Bucket {
     pub fn new(store: Arc<dyn ObjectStore>, directory: &str, stats: Arc<RemoteStats>) -> Self {
-        Self { store, prefix: format!("{directory}/").into(), stats }
+        Self { store, prefix: format!("{directory}/").into(), stats, images: None }
     }
 
     pub fn directory(&self) -> &str {
@@ -57,7 +62,8 @@ impl Bucket {
         expected: Checksum,
     ) -> Result<SegmentList, RemoteError> {
         let object = object_key(key, version, ObjectKind::List);
-        self.read_whole(&object, expected, |bytes| SegmentList::decode(key, version, bytes)).await
+        self.read_whole(&object, (key, Part::List(version)), expected, |bytes| SegmentList::decode(key, version, bytes))
+            .await
     }
 
     /// Writes a list that has at least one segment, and returns what the metadata must record about it.
@@ -100,7 +106,10 @@ impl Bucket {
 
     pub async fn read_summary(&self, key: PartitionKey, segment: &RemoteSegment) -> Result<Summary, RemoteError> {
         let object = object_key(key, segment.id, ObjectKind::Summary);
-        self.read_whole(&object, segment.summary, |bytes| Summary::decode(segment, bytes)).await
+        self.read_whole(&object, (key, Part::Segment { end: segment.end }), segment.summary, |bytes| {
+            Summary::decode(segment, bytes)
+        })
+        .await
     }
 
     /// Reads blocks of a summary with one request, and returns the batches of each. The blocks must be adjacent, and in
@@ -120,7 +129,10 @@ impl Bucket {
         let object = object_key(key, segment.id, ObjectKind::Data(first.object));
         let start = u64::from(first.position);
         let read = self.get(&object, start..last.end_position()).await;
-        let mut rest = read.inspect_err(|error| self.stats.report_read(&object, start, Some(error)))?;
+        if let Err(error) = &read {
+            self.report_error(&object, (key, Part::Segment { end: segment.end }), start, error).await;
+        }
+        let mut rest = read?;
 
         let mut verified = Vec::with_capacity(blocks.len());
         for block in blocks {
@@ -146,7 +158,8 @@ impl Bucket {
     ) -> Result<Vec<ProducerEntry>, RemoteError> {
         let object = object_key(key, segment.id, ObjectKind::Snapshot);
         let decode = |bytes: &[u8]| decode_snapshot(bytes).ok_or_else(|| Defect::new("it is no producer snapshot"));
-        let producers = self.read_whole(&object, segment.snapshot, decode).await?;
+        let producers =
+            self.read_whole(&object, (key, Part::Segment { end: segment.end }), segment.snapshot, decode).await?;
         Ok(producers.into_iter().map(|producer| ProducerEntry { txn_start: None, ..producer }).collect())
     }
 
@@ -154,13 +167,34 @@ impl Bucket {
     async fn read_whole<T>(
         &self,
         key: &str,
+        place: (PartitionKey, Part),
         expected: Checksum,
         decode: impl FnOnce(&[u8]) -> Result<T, Defect>,
     ) -> Result<T, RemoteError> {
         let read = self.get_verified(key, expected).await;
-        let decoded = read.and_then(|bytes| decode(&bytes).map_err(|defect| defect.in_object(key)));
+        if let Err(error) = &read {
+            self.report_error(key, place, 0, error).await;
+        }
+        let decoded = decode(&read?).map_err(|defect| defect.in_object(key));
         self.stats.report_read(key, 0, decoded.as_ref().err());
         decoded
+    }
+
+    /// Reports a failed read, unless the object may be garbage that the keeper has deleted. Readers try again, so a
+    /// lost object that is passed over here is reported later.
+    async fn report_error(&self, key: &str, place: (PartitionKey, Part), position: u64, error: &RemoteError) {
+        if let (RemoteError::Missing(_), Some(images)) = (error, &self.images)
+            && !self.stats.is_damaged(key)
+        {
+            let Ok(owner) = Box::pin(self.read_owner()).await else { return };
+            let image = Arc::clone(&images.borrow());
+            let ((topic, index), part) = place;
+            let log = image.remote().log(topic, index).unwrap_or_default();
+            if !image.remote().store().is_some_and(|store| is_needed(part, log, store, &owner)) {
+                return;
+            }
+        }
+        self.stats.report_read(key, position, Some(error));
     }
 
     async fn get_verified(&self, key: &str, expected: Checksum) -> Result<Bytes, RemoteError> {

@@ -64,6 +64,7 @@ mod access;
 mod bucket;
 mod encoding;
 mod error;
+mod garbage;
 mod keys;
 mod list_cache;
 mod owner;

@@ -139,6 +139,10 @@ impl RemoteStats {
         }
     }
 
+    pub(super) fn is_damaged(&self, key: &str) -> bool {
+        self.0.lock().damaged.contains_key(key)
+    }
+
     /// Records the result of reading and verifying an object, or the block at `position` in it.
     pub(super) fn report_read(&self, key: &str, position: u64, error: Option<&RemoteError>) {
         match error {

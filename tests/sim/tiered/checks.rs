@@ -368,10 +368,8 @@ pub fn find_leader(brokers: &[Broker], (topic, index): PartitionKey, epoch: Lead
     replicas.find(|replica| replica.epoch_if_leader() == Some(epoch))
 }
 
-/// Returns whether a logged error reports an object that the simulation has damaged, or one that is missing. A node
-/// with outdated metadata can look for garbage that has been deleted, and other checks find objects that are lost.
+/// Returns whether a logged error reports an object that the simulation has damaged.
 pub fn reports_damage(store: &SimStore, message: &str) -> bool {
     let is_named = |key: &String| key.split_once('/').is_some_and(|(_, relative)| message.contains(relative));
-    message.contains("remote.object_damaged")
-        && (message.contains("is missing") || store.ever_damaged().iter().any(is_named))
+    message.contains("remote.object_damaged") && store.ever_damaged().iter().any(is_named)
 }
