@@ -259,7 +259,7 @@ pub fn old_metadata_is_restored(cluster: &mut TestCluster<'_>, storage: &Storage
     cluster.start_all(0..VOTERS)?;
     cluster.wait_until_healthy()?;
 
-    // The cluster cannot distinguish the lost claims from those of a copy, but must serve its clients all the same.
+    // A recovered cluster is foreign until it is claimed, but must serve its clients all the same.
     cluster.wait_for("the directory seems foreign", |image| has_ownership(image, Ownership::Foreign))?;
     cluster.write(ORDERS, PARTITIONS)?;
     cluster.verify()?;

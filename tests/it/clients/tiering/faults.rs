@@ -144,7 +144,7 @@ fn a_cluster_on_a_copy_of_the_disks_cannot_damage_the_original() {
     let copied = Command::new("cp").arg("-a").arg(original.data_directory(1)).arg(copy.data_directory(1)).status();
     assert!(copied.unwrap().success());
 
-    // A copy that made its claim first would win, because it looks like a cluster that has moved (T8).
+    // On a file system without creation times, a copy that made its claim first would win (T8).
     original.restart(1);
     store.wait_until_settled();
     copy.restart(1);

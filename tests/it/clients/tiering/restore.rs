@@ -78,6 +78,9 @@ fn a_new_cluster_restores_what_a_lost_one_had_uploaded() {
     restore(&target, &source_store);
     assert!(source_store.read_all() == source_objects, "the restore should not write to its source");
     source_store.take_away();
+    let audit = || shell(&target, 1, "dohle audit --action ClusterRestore/Run -o json").out;
+    let is_end = |line: &str| line.contains("end of the restore") && line.contains(r#""ok""#);
+    poll_until("the end of the restore is audited", audit, |events| events.lines().any(is_end));
 
     let mut topic = uploaded.copy_in(&target);
     topic.wait_for_start(5);
