@@ -9,7 +9,7 @@ use super::draft::Draft;
 use super::{Rejection, RejectionCode};
 use crate::base::ids::{NodeId, TopicId};
 use crate::metadata::MetadataRecord;
-use crate::metadata::nodes::Node;
+use crate::metadata::nodes::{BootKind, Node};
 use crate::metadata::remote::{Claim, Ownership, RemoteRecord, RemoteStore};
 
 /// Maximum length of the name of the cluster's directory, which is a cluster id and a token.
@@ -59,12 +59,26 @@ pub(super) fn note_copied_node(draft: &mut Draft<'_>, node: NodeId) {
     let Some(store) = draft.image().remote().store() else { return };
 
     // A copy of a cluster has no process that is older than its last claim. With one, only this node has moved.
-    let has_kept_running = |other: &Node| {
-        other.id != node && other.epoch.0 <= store.claim.index.0 as i64 && (draft.env.is_connected)(other)
+    let is_original = |other: &Node| {
+        let has_kept_running = other.epoch.0 <= store.claim.index.0 as i64;
+        other.id != node && (draft.env.is_connected)(other) && (has_kept_running || has_passed_check(draft, other))
     };
-    if !draft.image().nodes().iter().any(has_kept_running) {
+    if !draft.image().nodes().iter().any(is_original) {
         change_store(draft, |store| Some(store.surrendered()));
     }
+}
+
+/// Returns whether a node's own registration would have shown a copy. That of a new or wiped broker would not. This
+/// lets brokers move one after the other without waiting for claims, which stop while the store is down.
+fn has_passed_check(draft: &Draft<'_>, node: &Node) -> bool {
+    let image = draft.image();
+    let is_replica = |topic: TopicId, index| {
+        let partition = image.topics().get(topic).and_then(|topic| topic.partition(index));
+        partition.is_some_and(|partition| partition.replicas.contains(&node.id))
+    };
+    node.registration.directory_created_at.is_some()
+        && node.registration.boot != BootKind::Outdated
+        && image.remote().logs().any(|(topic, index, log)| log.segments.is_some() && is_replica(topic, index))
 }
 
 pub(super) fn forget_topics(draft: &mut Draft<'_>, topics: &[TopicId]) {

@@ -116,7 +116,8 @@ impl Disk for SystemDisk {
     fn created_at(&self, dir: &Path) -> Option<WallMillis> {
         let created = fs::metadata(dir).and_then(|metadata| metadata.created()).ok()?;
         let millis = created.duration_since(UNIX_EPOCH).ok()?.as_millis();
-        i64::try_from(millis).ok().map(WallMillis)
+        // Some file systems report 0 instead of no time.
+        i64::try_from(millis).ok().filter(|millis| *millis > 0).map(WallMillis)
     }
 
     fn max_open_files(&self) -> Option<usize> {

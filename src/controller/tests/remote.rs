@@ -280,6 +280,16 @@ fn a_cluster_that_starts_from_copied_files_leaves_the_directory_to_the_original(
 }
 
 #[test]
+fn brokers_can_move_one_after_the_other_between_two_claims() {
+    let mut site = Site::new();
+    site.create_uploaded("orders");
+    for node in [1, 2] {
+        site.start_from(node, Some(WallMillis(2)));
+        assert_eq!(site.store().ownership, Ownership::Sole, "node {node} has moved");
+    }
+}
+
+#[test]
 fn tiering_needs_a_store_and_an_ordinary_topic() {
     let mut plain = Site { world: World::with_nodes(2) };
     assert_eq!(plain.try_create("orders", &[ENABLE]), REFUSED);
