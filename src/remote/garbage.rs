@@ -1,4 +1,4 @@
-//! Tells a missing object that the keeper has deleted from one that the store has lost.
+//! Distinguishes a missing object that the keeper has deleted from one that the store has lost.
 //!
 //! A read can begin with an old remote log, and a node can wake from a long pause with old metadata. Both then look for
 //! garbage, whose absence is no damage.

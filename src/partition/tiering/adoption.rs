@@ -32,7 +32,7 @@ struct LogHistory {
     remote: Option<RemoteLog>,
 }
 
-/// What the store has of a recovered remote log.
+/// The result of comparing a recovered remote log with the store.
 pub(crate) enum RecoveredList {
     Newer(SegmentList, RemoteSegments),
     Unchanged,
