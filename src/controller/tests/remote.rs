@@ -334,6 +334,18 @@ fn compaction_waits_until_the_remote_logs_are_removed() {
 }
 
 #[test]
+fn tiering_stays_off_until_the_remote_logs_are_removed() {
+    let mut site = Site::new();
+    let orders = site.create_uploaded("orders");
+    assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
+    assert_eq!(site.set_topic("orders", &[ENABLE]), REFUSED);
+
+    let previous = site.log(orders).unwrap().version;
+    site.apply(&site.change(orders, RemoteAction::Remove { previous, version: site.new_id() }));
+    assert_eq!(site.set_topic("orders", &[ENABLE]), Ok(()));
+}
+
+#[test]
 fn a_deleted_topic_keeps_its_objects_until_it_is_purged() {
     let mut site = Site::new();
     let original = site.create_uploaded("orders");
