@@ -65,7 +65,7 @@ pub(super) fn check_switches(
     let is_enabled = is_on(values, REMOTE_STORAGE_ENABLE);
     let policy = values.get(CLEANUP_POLICY).copied();
     if is_enabled && !was_enabled {
-        return check_enabling(image, name, policy);
+        return check_enabling(image, topic, name, policy);
     }
     if was_enabled && !is_enabled && !is_on(values, DELETE_ON_DISABLE) {
         return Err(RejectionCode::InvalidConfig.because(
@@ -82,7 +82,7 @@ pub(super) fn check_switches(
     Ok(())
 }
 
-fn check_enabling(image: &Image, name: &str, policy: Option<&str>) -> Result<(), Rejection> {
+fn check_enabling(image: &Image, topic: TopicId, name: &str, policy: Option<&str>) -> Result<(), Rejection> {
     // `_schemas` becomes internal and compacted as soon as one broker starts the schema registry.
     let reason = if INTERNAL_TOPICS.contains(&name) || name == SCHEMAS.name {
         format!("Remote log storage is not supported for the internal topic {name}.")
@@ -93,6 +93,13 @@ fn check_enabling(image: &Image, name: &str, policy: Option<&str>) -> Result<(),
     } else if may_compact(image, policy) {
         "Remote log storage only supports topics with cleanup.policy=delete or cleanup.policy being an empty list."
             .to_owned()
+    } else if image.is_tiered(topic) {
+        // While tiering is off, replicas go on without the producer state of the remote records (T6). Those records
+        // must therefore not stay.
+        format!(
+            "Tiering of topic {name} is still being switched off. Try again when all of its partitions have dropped \
+             their remote records, for which each needs a leader."
+        )
     } else {
         return Ok(());
     };

@@ -189,6 +189,7 @@ impl PartitionInner {
             end,
             epoch_at_remote_end: remote.segments.and_then(|segments| self.log.epoch_at(segments.end.plus(-1))),
             // Switching tiering off gives up the remote records. That needs a leader, even if the store is lost.
+            // The controller keeps tiering off until the records are gone.
             knows_producers: self.producers.includes_records_before(end) || !self.settings.tiering.is_enabled,
             has_open_transaction: self.producers.has_open_transaction(),
         }
