@@ -292,7 +292,7 @@ mod tests {
         file.write_at(&[IoSlice::new(b"data")], 0).unwrap();
 
         // With the usual `relatime` mount option, a read updates an access time that is this old.
-        let long_ago = fs::FileTimes::new().set_accessed(std::time::UNIX_EPOCH);
+        let long_ago = fs::FileTimes::new().set_accessed(UNIX_EPOCH);
         fs::File::open(&path).unwrap().set_times(long_ago).unwrap();
         file.read_at(&mut [0; 4], 0).unwrap();
         assert_eq!(fs::metadata(&path).unwrap().atime(), 0);

@@ -72,7 +72,7 @@ pub(crate) async fn restore_audited(
     audit: RestoreAudit,
 ) -> Result<RestoreReport, HintedError> {
     let end = if request.validate_only { "end of the dry run" } else { "end of the restore" };
-    let attempt = audit.begin(vec![self::audit::on_cluster(end)]).await;
+    let attempt = audit.begin(vec![audit::on_cluster(end)]).await;
 
     let reactor = LazyReactor::background(broker.world(), "remote-restore");
     let broker = broker.clone();

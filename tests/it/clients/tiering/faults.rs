@@ -147,7 +147,11 @@ fn a_cluster_on_a_copy_of_the_disks_cannot_damage_the_original() {
     // On a file system without creation times, a copy that made its claim first would win (T8).
     original.restart(1);
     store.wait_until_settled();
+
+    // A node refuses to start from a copy for as long as it can reach the node that it was copied from.
+    original.stop(1);
     copy.restart(1);
+    original.restart(1);
 
     // The copy does everything that would make a sole owner write or delete objects.
     let mut copied_topic = topic.copy_in(&copy);
