@@ -9,11 +9,10 @@ use super::{Rejection, RejectionCode};
 use crate::base::ids::TopicId;
 use crate::config::internal_topics::SCHEMAS;
 use crate::metadata::Image;
-use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_STORAGE_ENABLE, is_true};
+use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE, is_true};
 use crate::metadata::topics::INTERNAL_TOPICS;
 
 const DEFAULT_CLEANUP_POLICY: &str = "log.cleanup.policy";
-const COPY_DISABLE: &str = "remote.log.copy.disable";
 const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
 
 /// The settings that must fit together in a tiered topic, each with the name of its cluster-wide default.
@@ -40,7 +39,8 @@ pub(super) fn check_topic(
     // A new default or a mirror can have made these settings conflict. That must not block a change of another one.
     let configs = draft.image().configs();
     let scope = ConfigScope::Topic(topic);
-    let mut related = INHERITED_KEYS.into_iter().map(|(key, _)| key).chain([REMOTE_STORAGE_ENABLE, COPY_DISABLE]);
+    let mut related =
+        INHERITED_KEYS.into_iter().map(|(key, _)| key).chain([REMOTE_STORAGE_ENABLE, REMOTE_COPY_DISABLE]);
     if related.all(|key| configs.value(&scope, key) == values.get(key).copied()) {
         return Ok(());
     }

@@ -33,6 +33,9 @@ pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
 /// The topic setting that switches tiered storage on. It has no cluster-wide default.
 pub(crate) const REMOTE_STORAGE_ENABLE: &str = "remote.storage.enable";
 
+/// The topic setting that stops the uploads of a tiered topic, and keeps its remote records readable.
+pub(crate) const REMOTE_COPY_DISABLE: &str = "remote.log.copy.disable";
+
 /// The default `segment.bytes` of a tiered topic. Only closed segments are uploaded or deleted, so small ones keep the
 /// part of a log short that a new replica must copy.
 pub(crate) const TIERED_SEGMENT_BYTES: i64 = 128 * 1024 * 1024;

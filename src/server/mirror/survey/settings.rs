@@ -12,6 +12,7 @@ use crate::base::quote::excerpt;
 use crate::config::table::topic_key;
 use crate::config::{Value, ignore_reason};
 use crate::kafka_wire::messages::describe_configs::DescribeConfigsResourceResult;
+use crate::metadata::configs::{REMOTE_STORAGE_ENABLE, is_true};
 use crate::metadata::mirrors::is_copied_setting;
 
 /// The settings that decide which records a topic keeps, and in which form it accepts them.
@@ -120,7 +121,7 @@ pub(crate) fn choose_settings(
 }
 
 fn classify(name: &str, text: &str, config_source: i8) -> Verdict {
-    if name == "remote.storage.enable" && text.trim().eq_ignore_ascii_case("true") {
+    if name == REMOTE_STORAGE_ENABLE && is_true(text) {
         return Verdict::Omit(TIERED_STORAGE);
     }
     if ["remote.", "dohle.remote.", "local.retention."].into_iter().any(|prefix| name.starts_with(prefix)) {

@@ -14,7 +14,7 @@ use crate::config::{ValueType, key, table};
 use crate::coordinator::LogRecord;
 use crate::metadata::Image;
 use crate::metadata::acls::Acl;
-use crate::metadata::configs::ConfigScope;
+use crate::metadata::configs::{ConfigScope, REMOTE_STORAGE_ENABLE, is_true};
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaValue};
 use crate::metadata::remote::{Checksum, RemoteLog, UploadId};
 use crate::metadata::security::SecurityStage;
@@ -22,9 +22,6 @@ use crate::metadata::topics::Topic;
 use crate::partition::TopicSettings;
 use crate::remote::PartitionKey;
 use crate::server::mirror::CommittedOffsets;
-
-pub(crate) const TIERING_ENABLED: &str = "remote.storage.enable";
-pub(crate) const COPY_DISABLED: &str = "remote.log.copy.disable";
 
 /// Parts of the names of settings that describe the machines of one cluster, and would mislead another.
 const LOCAL_SETTINGS: [&str; 6] = ["dohle.quorum.", ".throttled.", "listener", "log.dir", "sasl.", "ssl."];
@@ -122,20 +119,16 @@ pub(crate) struct BackedUpTopic {
 
 impl BackedUpTopic {
     pub(crate) fn is_tiered(&self) -> bool {
-        self.has_flag(TIERING_ENABLED)
+        self.has_flag(REMOTE_STORAGE_ENABLE)
     }
 
     pub(crate) fn has_flag(&self, key: &str) -> bool {
-        is_true(self.settings.get(key).map(String::as_str))
+        self.settings.get(key).is_some_and(|value| is_true(value))
     }
 
     pub(crate) fn lists(&self) -> impl Iterator<Item = BackedUpList> {
         self.logs.values().filter_map(|log| log.list)
     }
-}
-
-pub(crate) fn is_true(value: Option<&str>) -> bool {
-    value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
 }
 
 /// The effective settings that decide which records a topic keeps. They can come from a node's configuration file, and

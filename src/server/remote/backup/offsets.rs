@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::contents::{COPY_DISABLED, Offsets, TIERING_ENABLED, is_true};
+use super::contents::Offsets;
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
 use crate::base::ids::{MetadataIndex, Offset, TopicId};
@@ -20,7 +20,7 @@ use crate::broker::Broker;
 use crate::client::KafkaCluster;
 use crate::kafka_wire::Text;
 use crate::metadata::Image;
-use crate::metadata::configs::ConfigScope;
+use crate::metadata::configs::{ConfigScope, REMOTE_COPY_DISABLE, is_true};
 use crate::metadata::topics::Topic;
 use crate::remote::PartitionKey;
 use crate::server::mirror::{ClusterReader, CommittedOffsets};
@@ -167,17 +167,14 @@ fn find_lag(offsets: &Offsets, image: &Image) -> Option<(PartitionKey, Offset)> 
 /// Returns whether the new records of a topic reach the store. No offset can wait for those of any other topic.
 fn is_uploaded(image: &Image, topic: TopicId) -> bool {
     let exists = image.topics().get(topic).is_some();
-    exists && has_flag(image, topic, TIERING_ENABLED) && !has_flag(image, topic, COPY_DISABLED)
+    let is_copy_disabled = image.configs().value(&ConfigScope::Topic(topic), REMOTE_COPY_DISABLE).is_some_and(is_true);
+    exists && image.configs().is_tiering_enabled(topic) && !is_copy_disabled
 }
 
 fn tiered_topics(image: &Image) -> impl Iterator<Item = &Topic> {
-    image.topics().iter().filter(move |topic| has_flag(image, topic.id, TIERING_ENABLED))
+    image.topics().iter().filter(move |topic| image.configs().is_tiering_enabled(topic.id))
 }
 
 fn list_tiered(image: &Image) -> BTreeSet<Text> {
     tiered_topics(image).map(|topic| Text::from(&*topic.name)).collect()
-}
-
-fn has_flag(image: &Image, topic: TopicId, key: &str) -> bool {
-    is_true(image.configs().value(&ConfigScope::Topic(topic), key))
 }

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::codec::{decode, encode};
-use super::contents::{
-    Backup, COPY_DISABLED, Catalog, Cleanup, Offsets, Protection, TIERING_ENABLED, find_schemas_topic,
-};
+use super::contents::{Backup, Catalog, Cleanup, Offsets, Protection, find_schemas_topic};
 use super::offsets::{OffsetTracker, combine};
 use super::schemas::CompactedRecords;
 use crate::base::clock::WallMillis;
@@ -17,7 +15,7 @@ use crate::coordinator::LogRecord;
 use crate::coordinator::registry::noop_record;
 use crate::kafka_wire::Text;
 use crate::metadata::acls::{Acl, Effect, Operation, PatternType, ResourceType};
-use crate::metadata::configs::ConfigScope;
+use crate::metadata::configs::{ConfigScope, REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE};
 use crate::metadata::partitions::Partition;
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use crate::metadata::remote::{RemoteLog, RemoteRecord, RemoteSegments, UploadId};
@@ -59,7 +57,7 @@ fn source_image() -> Image {
     let mut image = Image::default();
     for (topic, name) in [(INPUT, "input"), (OUTPUT, "output")] {
         create_topic(&mut image, topic, name);
-        set(&mut image, ConfigScope::Topic(topic), TIERING_ENABLED, "true");
+        set(&mut image, ConfigScope::Topic(topic), REMOTE_STORAGE_ENABLE, "true");
         set_log(&mut image, topic, uploaded_to(10));
     }
     create_topic(&mut image, PLAIN, "plain");
@@ -180,7 +178,7 @@ fn secret_unknown_and_local_settings_are_left_out() {
     set(&mut image, ConfigScope::Topic(INPUT), "leader.replication.throttled.replicas", "0:1");
     let catalog = Catalog::of(&image, &|_| WEEK).unwrap();
     assert_eq!(Vec::from_iter(catalog.cluster_settings.keys()), ["log.retention.ms"]);
-    assert_eq!(Vec::from_iter(catalog.topics[&INPUT].settings.keys()), [TIERING_ENABLED]);
+    assert_eq!(Vec::from_iter(catalog.topics[&INPUT].settings.keys()), [REMOTE_STORAGE_ENABLE]);
 }
 
 #[test]
@@ -197,8 +195,8 @@ fn offsets_wait_until_every_uploading_topic_has_reached_its_end() {
         ("the output is behind", |_| {}, false),
         ("it is one record behind", |image| set_log(image, OUTPUT, uploaded_to(19)), false),
         ("it has caught up", |image| set_log(image, OUTPUT, uploaded_to(20)), true),
-        ("tiering is off", |image| set(image, ConfigScope::Topic(OUTPUT), TIERING_ENABLED, "false"), true),
-        ("copying is off", |image| set(image, ConfigScope::Topic(OUTPUT), COPY_DISABLED, "true"), true),
+        ("tiering is off", |image| set(image, ConfigScope::Topic(OUTPUT), REMOTE_STORAGE_ENABLE, "false"), true),
+        ("copying is off", |image| set(image, ConfigScope::Topic(OUTPUT), REMOTE_COPY_DISABLE, "true"), true),
     ];
     for (name, change, is_published) in cases {
         let mut image = source_image();

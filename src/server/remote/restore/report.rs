@@ -7,8 +7,9 @@ use super::positions::{Position, Ranges, list_positions};
 use crate::base::clock::WallMillis;
 use crate::base::quote::excerpt;
 use crate::grpc::admin::{NotRestored, RestoreReport, TopicOfBackup};
+use crate::metadata::configs::REMOTE_COPY_DISABLE;
 use crate::remote::PartitionKey;
-use crate::server::remote::backup::contents::{BackedUpTopic, Backup, COPY_DISABLED, Catalog, Offsets};
+use crate::server::remote::backup::contents::{BackedUpTopic, Backup, Catalog, Offsets};
 
 const CUT_TRANSACTIONS: &str = "each partition ends where its last upload ended, so a transaction at the end can be \
                                 cut: it may have only some of its records, in only some of its partitions";
@@ -121,7 +122,7 @@ fn name_partition(catalog: &Catalog, (topic, index): PartitionKey) -> String {
 
 fn explain_missing_records(topic: &BackedUpTopic, action: Action, is_unawaited: bool) -> Option<&'static str> {
     match action {
-        Action::Restore | Action::AlreadyRestored if topic.has_flag(COPY_DISABLED) => {
+        Action::Restore | Action::AlreadyRestored if topic.has_flag(REMOTE_COPY_DISABLE) => {
             Some("the newer ones were not uploaded, because copying was disabled")
         }
         Action::Restore | Action::AlreadyRestored => {
