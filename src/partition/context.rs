@@ -203,7 +203,7 @@ impl Moment {
     /// Converts the timestamp of a batch appended by another broker or an earlier process to monotonic time. Clients
     /// can set any timestamp, so the age is capped at `PRODUCER_RETRY_WINDOW`. Producers do not retry older batches.
     pub(super) fn to_monotonic(self, timestamp: WallMillis) -> Millis {
-        let age = u64::try_from(self.wall.0.saturating_sub(timestamp.0)).unwrap_or(0);
+        let age = self.wall.ms_since(timestamp);
         Millis(self.now.0.saturating_sub(age.min(to_millis(PRODUCER_RETRY_WINDOW))))
     }
 }

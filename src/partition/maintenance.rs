@@ -399,7 +399,7 @@ impl PartitionInner {
                 self.log.expires_at(&retention)
             }),
         };
-        let deletable_at = expires_at.map(|at| now.plus(u64::try_from(at.0.saturating_sub(wall.0)).unwrap_or(0)));
+        let deletable_at = expires_at.map(|at| now.plus(at.ms_since(wall)));
         let next = deletable_at.map(|at| BrokerContext::next_tick(at, interval));
         let scheduled = &mut self.maintenance.retention_check_at;
         *scheduled = next.map(|next| scheduled.map_or(next, |earlier| earlier.min(next)));

@@ -35,12 +35,11 @@ pub fn object_key(key: PartitionKey, id: UploadId, kind: ObjectKind) -> String {
 /// The numbers are padded, so that names sort by age. `kafka-dump-log` refuses a file unless its name ends with `.log`
 /// and is a decimal number up to the first dot.
 fn object_name(id: UploadId, kind: ObjectKind) -> String {
-    let stem = format!("{:020}.{:016x}", id.index.0, id.nonce);
     match kind {
-        ObjectKind::List => format!("{stem}.list"),
-        ObjectKind::Summary => format!("{stem}.summary"),
-        ObjectKind::Snapshot => format!("{stem}.snapshot"),
-        ObjectKind::Data(number) => format!("{stem}.{number:05}.log"),
+        ObjectKind::List => format!("{id}.list"),
+        ObjectKind::Summary => format!("{id}.summary"),
+        ObjectKind::Snapshot => format!("{id}.snapshot"),
+        ObjectKind::Data(number) => format!("{id}.{number:05}.log"),
     }
 }
 

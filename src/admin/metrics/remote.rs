@@ -34,7 +34,7 @@ fn measure_topics<'a>(broker: &Broker, image: &'a Image, now: WallMillis) -> BTr
         // The metadata of a leader that is cut off is out of date, so the replica must confirm its role.
         let replica = broker.partition(topic.id, index).ok();
         let Some(replica) = replica.filter(|it| it.is_leader_in(metadata.state.leader_epoch)) else { continue };
-        let status = broker.tiering_status(&replica);
+        let status = replica.tiering_status();
         let figures = by_topic.entry(&topic.name).or_default();
         figures.remote_bytes += replica.remote_log().map_or(0, |log| log.bytes());
         figures.pending_bytes += status.pending_bytes;

@@ -17,9 +17,7 @@ use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::broker::Broker;
 use crate::controller::RemoteAction;
-use crate::partition::{
-    MetadataChange, Partition, TieringJob, TieringJobKind, TieringOutcome, TieringStatus, Transfer,
-};
+use crate::partition::{MetadataChange, Partition, TieringJob, TieringJobKind, TieringOutcome, Transfer};
 use crate::remote::{RemoteError, SegmentList};
 
 /// How many large uploads run at once. Each holds one data object in memory.
@@ -148,11 +146,4 @@ async fn pause_after_outage<T>(result: Result<T, JobError>) -> Result<T, JobErro
         sleep(OUTAGE_PAUSE).await;
     }
     result
-}
-
-impl Broker {
-    /// Returns how far the uploads of a partition that this broker leads are behind. Takes the partition's lock.
-    pub fn tiering_status(&self, partition: &Partition) -> TieringStatus {
-        partition.tiering_status()
-    }
 }

@@ -210,8 +210,8 @@ impl PartitionInner {
         progress.backlog = is_behind.then(|| older.unwrap_or(Backlog { end: closed_end, since: wall }));
 
         if plan.obstacle.is_some_and(|obstacle| obstacle != Obstacle::CopyDisabled) {
-            let waited = progress.backlog.map_or(i64::MAX, |backlog| wall.0.saturating_sub(backlog.since.0));
-            let pause = u64::try_from(waited / 4).unwrap_or(0).clamp(MIN_POLL_MS, MAX_POLL_MS);
+            let waited = progress.backlog.map_or(u64::MAX, |backlog| wall.ms_since(backlog.since));
+            let pause = (waited / 4).clamp(MIN_POLL_MS, MAX_POLL_MS);
             progress.wake_at = earlier(progress.wake_at, Some(now.plus(pause)));
         }
 

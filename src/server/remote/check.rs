@@ -192,14 +192,16 @@ impl Checker<'_> {
     }
 }
 
+/// Returns whether a topic exists, can still be restored, or has objects that the keeper has yet to delete.
+pub(super) fn is_known_topic(image: &Image, id: TopicId) -> bool {
+    image.topics().get(id).is_some() || image.restorable().get(id).is_some() || image.remote().is_purged(id)
+}
+
 /// Returns the directories of topics that `image` does not know, which are never deleted (T9). They remain after a loss
 /// of metadata, or if an upload arrives after its topic was purged. A topic that is newer than `image` is among them.
 pub async fn find_unknown(bucket: &Bucket, image: &Image) -> Result<Vec<String>, RemoteError> {
-    let is_known = |id: TopicId| {
-        image.topics().get(id).is_some() || image.restorable().get(id).is_some() || image.remote().is_purged(id)
-    };
     let mut names = bucket.list_directories(TOPICS_PREFIX, MAX_DIRECTORIES).await?;
-    names.retain(|name| !name.parse().is_ok_and(is_known));
+    names.retain(|name| !name.parse().is_ok_and(|id| is_known_topic(image, id)));
 
     let mut unknown = Vec::new();
     for name in names {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 
+use super::check::is_known_topic;
 use super::claims::sees_directory;
 use super::sweep::MAX_DIRECTORIES;
 use crate::base::error::HintedError;
@@ -96,9 +97,7 @@ async fn find_newer_list(
     image: &Image,
     store: &RemoteStore,
 ) -> Result<Option<PartitionKey>, RemoteError> {
-    let is_known = |id: &TopicId| {
-        image.topics().get(*id).is_some() || image.restorable().get(*id).is_some() || image.remote().is_purged(*id)
-    };
+    let is_known = |id: &TopicId| is_known_topic(image, *id);
     let names = bucket.list_directories(TOPICS_PREFIX, MAX_DIRECTORIES).await?;
     let topics: Vec<TopicId> = names.iter().filter_map(|name| name.parse().ok()).filter(is_known).collect();
 

@@ -37,8 +37,7 @@ pub(super) struct Report {
 
 impl Report {
     pub(super) fn to_reply(&self, now: WallMillis) -> DescribeMirrorReply {
-        // The clock may have been set back.
-        let age = |time: WallMillis| u64::try_from(now.0.saturating_sub(time.0)).unwrap_or(0);
+        let age = |time: WallMillis| now.ms_since(time);
         DescribeMirrorReply {
             error: self.error.as_ref().map(HintedError::to_string).unwrap_or_default(),
             checkpoint_age_ms: self.checkpoint_at.map(age),
