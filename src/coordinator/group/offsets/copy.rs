@@ -148,23 +148,33 @@ impl GroupCoordinatorShard {
             };
         }
 
-        let Changes { mut records, keys, mut outcome } = plan_changes(env, group, copy, last_commit);
-        let mut codes = vec![ErrorCode::None; records.len()];
-        self.admit_offsets(env, &copy.id, false, &mut records, codes.iter_mut());
-        if records.len() < codes.len() {
-            outcome = CopyOutcome::NoRoom;
-        }
-        let written = write_in_chunks(&records, |chunk| {
-            self.write(env, chunk.to_vec())?;
-            self.charge_offsets(env, &copy.id);
-            Ok(())
-        });
-        match written {
-            Ok(()) => Ok(self.by_id.get(&copy.id).map_or(outcome, |group| outcome.max(inspect(env, group, &keys)))),
+        let Changes { records, keys, outcome } = plan_changes(env, group, copy, last_commit);
+        match self.write_admitted(env, &copy.id, records, outcome) {
+            Ok(outcome) => {
+                Ok(self.by_id.get(&copy.id).map_or(outcome, |group| outcome.max(inspect(env, group, &keys))))
+            }
             // A record that is too large would fail again, so it must not hold up the other groups.
             Err(AppendError::TooLarge) => Ok(CopyOutcome::NoRoom),
             Err(error) => Err(error.code()),
         }
+    }
+
+    /// Writes those offsets of a group for which there is room. Returns `outcome` if that is all of them.
+    pub(super) fn write_admitted(
+        &mut self,
+        env: &mut Env<'_>,
+        group: &Text,
+        mut records: Vec<OffsetsRecord>,
+        outcome: CopyOutcome,
+    ) -> Result<CopyOutcome, AppendError> {
+        let mut codes = vec![ErrorCode::None; records.len()];
+        self.admit_offsets(env, group, false, &mut records, codes.iter_mut());
+        write_in_chunks(&records, |chunk| {
+            self.write(env, chunk.to_vec())?;
+            self.charge_offsets(env, group);
+            Ok(())
+        })?;
+        Ok(if records.len() < codes.len() { CopyOutcome::NoRoom } else { outcome })
     }
 
     /// Returns whether the sender coordinates the mirror, which copies every group and partition of the request.

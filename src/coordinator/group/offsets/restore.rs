@@ -9,9 +9,8 @@ use crate::coordinator::group::env::Env;
 use crate::coordinator::group::kind::GroupKind;
 use crate::coordinator::group::records::{OffsetCommitKey, OffsetCommitValue, OffsetsRecord};
 use crate::coordinator::group::shard::GroupCoordinatorShard;
-use crate::coordinator::log::write_in_chunks;
 use crate::coordinator::{AppendError, Reply};
-use crate::kafka_wire::{ErrorCode, Text};
+use crate::kafka_wire::Text;
 
 impl GroupCoordinatorShard {
     /// Stores offsets in the partitions in which a group has none. Returns `None` if the sender must try again.
@@ -59,18 +58,8 @@ impl GroupCoordinatorShard {
             records.push(OffsetsRecord::OffsetCommit(key, Some(value)));
         }
 
-        let mut codes = vec![ErrorCode::None; records.len()];
-        self.admit_offsets(env, &copy.id, false, &mut records, codes.iter_mut());
-        if records.len() < codes.len() {
-            outcome = CopyOutcome::NoRoom;
-        }
-        let written = write_in_chunks(&records, |chunk| {
-            self.write(env, chunk.to_vec())?;
-            self.charge_offsets(env, &copy.id);
-            Ok(())
-        });
-        match written {
-            Ok(()) => Some(outcome),
+        match self.write_admitted(env, &copy.id, records, outcome) {
+            Ok(outcome) => Some(outcome),
             Err(AppendError::TooLarge) => Some(CopyOutcome::NoRoom),
             Err(_) => None,
         }
