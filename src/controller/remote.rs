@@ -70,7 +70,7 @@ fn is_from_leader(image: &Image, node: NodeId, change: &RemoteLogChange) -> bool
     partition.is_some_and(|it| it.state.leader == Some(node) && it.state.leader_epoch == change.leader_epoch)
 }
 
-/// The facts on which a change depends, apart from the log itself.
+/// The metadata on which a change depends, apart from the log itself.
 #[derive(Clone, Copy)]
 struct Conditions {
     /// Whether the topic has `remote.storage.enable=true`.

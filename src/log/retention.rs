@@ -15,7 +15,7 @@ pub struct Retention {
     pub bytes: Option<u64>,
 }
 
-/// The facts about a segment that retention needs.
+/// The properties of a segment that retention needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentExtent {
     pub base: Offset,

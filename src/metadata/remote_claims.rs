@@ -95,7 +95,7 @@ impl RemoteStore {
     }
 
     /// Returns whether the numbers and tokens in a listing include a claim that beats this cluster's. That is either
-    /// another cluster's, or a later one than the caller's metadata has. Only the controller can tell which.
+    /// another cluster's, or a later one than the caller's metadata has. Only the controller knows which.
     pub(crate) fn is_outbid(&self, claims: &[(u64, u64)]) -> bool {
         claims.iter().any(|(number, token)| {
             // A cluster that has verified a number has won it, so a copy that writes that number later will find out.

@@ -85,7 +85,7 @@ impl Partition {
         drop(state);
         bounds.remote_only_end = range.local_start;
 
-        // Unless a local segment is expiring, the log has returned its own start, which says nothing about the store.
+        // Unless a local segment is expiring, the log has returned its own start, which does not cover the store.
         let is_behind = oldest_position < range.local_start;
         let remote = if is_behind { self.find_remote_expiry(&range, [by_time, by_size], local_bytes) } else { None };
         let remote = remote.unwrap_or([bounds.start; 2]);

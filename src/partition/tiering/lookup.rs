@@ -1,7 +1,7 @@
-//! Answers questions about the offsets that only the store has: their leader epochs, timestamps and expiry (T5).
+//! Looks up the leader epochs, timestamps and expiry of the offsets that only the store has (T5).
 //!
-//! A consumer at the tail must keep working while the store is down, also across a change of leader. Its questions are
-//! therefore answered from the local log and the metadata, and only older epochs need the segment list.
+//! A consumer at the tail must keep working while the store is down, also across a change of leader. Its lookups
+//! therefore use the local log and the metadata, and only older epochs need the segment list.
 
 use std::sync::Arc;
 

@@ -117,7 +117,7 @@ impl Checker<'_> {
         let data = (0..segment.data_objects).map(|number| self.find(name(ObjectKind::Data(number))).unwrap_or(0));
         let bytes = data.fold(0, u64::saturating_add);
 
-        // The list has only the total size of the data objects, so it takes the summary to tell which one is wrong.
+        // The list has only the total size of the data objects, so only the summary shows which one is wrong.
         if has_summary && (reads_data || bytes != segment.bytes) {
             let summary = self.bucket.read_summary(key, segment).await;
             if let Some(summary) = self.note(summary)? {

@@ -1,6 +1,6 @@
 //! Defines what a backup holds, and selects it from the metadata.
 //!
-//! Whoever can read the store can read a backup. It therefore has no users, logins of mirrors or secret settings.
+//! Any reader of the store can read a backup. It therefore has no users, logins of mirrors or secret settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(crate) struct Backup {
 }
 
 impl Backup {
-    /// Returns whether a restore could tell the two apart by anything but their times.
+    /// Returns whether the two differ in anything that a restore uses, apart from their times.
     pub(crate) fn differs_from(&self, other: &Self) -> bool {
         let readings = [self, other].map(|backup| backup.offsets.as_deref());
         let [own, others] = readings.map(|reading| reading.map(|it| (&it.groups, &it.starts, &it.unawaited)));

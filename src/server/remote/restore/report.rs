@@ -1,4 +1,4 @@
-//! Tells the operator what a restore brings back, how old it is, and what is missing. Performs no I/O.
+//! Reports what a restore brings back, how old it is, and what is missing. Performs no I/O.
 
 use std::fmt::Display;
 
