@@ -32,6 +32,7 @@ impl UploadId {
 }
 
 /// The numbers are padded, so that names sort like ids.
+/// This text is part of the names of objects, so it must not change.
 impl fmt::Display for UploadId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:020}.{:016x}", self.index.0, self.nonce)
