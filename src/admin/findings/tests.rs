@@ -176,6 +176,24 @@ fn configure_orders(state: &mut ClusterState, key: &'static str, value: &'static
     apply(state, &MetadataRecord::ConfigSet { scope, key: key.into(), value: value.into() });
 }
 
+/// Gives every node the URL of the store, and switches tiering on for `orders`.
+fn tier_orders(state: &mut ClusterState) {
+    let epoch = BrokerEpoch(2);
+    for id in 1..=3_u8 {
+        let node = NodeId(id.into());
+        let registration = Box::new(Registration { has_remote_store: true, ..Registration::example(id) });
+        apply(state, &MetadataRecord::NodeFenced { node, epoch: EPOCH });
+        apply(state, &MetadataRecord::NodeRegistered { node, epoch, at: WallMillis(0), registration });
+        apply(state, &MetadataRecord::NodeUnfenced { node, epoch });
+    }
+    configure_orders(state, "remote.storage.enable", "true");
+}
+
+fn damage_object_of_orders(state: &mut ClusterState) {
+    let key = format!("topics/{}/0/object", state.image.topics().named("orders").unwrap().id);
+    keeper(state).damaged.push(DamagedRemoteObject { key, error: "missing".into() });
+}
+
 fn hold_back_offsets(state: &mut ClusterState) {
     keeper(state).offsets_age_ms = Some(61 * MINUTE_MS);
     keeper(state).offsets_held_back_by = Some("a partition".into());
@@ -385,12 +403,14 @@ const REMOTE_CASES: &[(Fault, &[Id], &str)] = &[
     (block_uploads_by_outage, &[Id::RemoteStoreFailing], "remote status"),
     (
         |it| {
-            let key = format!("topics/{}/0/object", it.image.topics().named("orders").unwrap().id);
-            keeper(it).damaged.push(DamagedRemoteObject { key, error: "missing".into() });
+            tier_orders(it);
+            damage_object_of_orders(it);
         },
         &[Id::RemoteObjectDamaged],
         "remote check --data orders",
     ),
+    // A broker still remembers the damage after tiering has been switched off.
+    (damage_object_of_orders, &[], ""),
     (|it| keeper(it).waiting_leaders = delayed(1, Some("why")), &[Id::RemoteLeaderWaiting], "remote status"),
     (|it| keeper(it).waiting_followers = delayed(1, Some("why")), &[Id::RemoteFollowerWaiting], "remote status"),
     (|it| keeper(it).uploads = delayed(4, Some("why")), &[], ""),
