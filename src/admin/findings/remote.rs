@@ -119,7 +119,7 @@ fn describe_blind_node(node: NodeId, problem: &str) -> Finding {
     Finding::new(Id::RemoteMarkerMissing, Resource::Node(node), sentence).with_command(STATUS)
 }
 
-/// Reports each topic with damaged objects. Those of a deleted topic no longer fail any reader.
+/// Reports each topic with damaged objects. Those of a topic that is deleted, or no longer tiered, fail no reader.
 fn find_damage(state: &ClusterState) -> Vec<Finding> {
     let mut by_topic: BTreeMap<TopicId, BTreeMap<&str, &DamagedRemoteObject>> = BTreeMap::new();
     for object in state.remote_reports().flat_map(|(_, report)| &report.damaged) {
@@ -129,7 +129,7 @@ fn find_damage(state: &ClusterState) -> Vec<Finding> {
     }
 
     let mut findings = Vec::new();
-    for (id, objects) in &by_topic {
+    for (id, objects) in by_topic.iter().filter(|(id, _)| state.image.is_tiered(**id)) {
         let (Some(topic), Some(example)) = (state.image.topics().get(*id), objects.values().next()) else { continue };
         let sentence = format!(
             "Topic {} has at least {} in the remote store. Consumers stop there, and skip nothing.",
