@@ -348,9 +348,18 @@ fn check_complete(topic: &Text, outages: &[Outage]) -> Result<(), Status> {
             let flags = format!("--partition {} --offset N", first.partition);
             (Code::DataLoss, format!("read the later batches with `{flags}`, where N is above {offset}"))
         }
-        _ => (Code::Unavailable, format!("run `dohle explain partition {}`", name(first))),
+        error => (Code::Unavailable, suggest_command(error, &name(first))),
     };
     Err(Status::new(code, join_hints(message, [hint])))
+}
+
+/// Returns a hint with the command that shows why a partition cannot be read.
+fn suggest_command(error: &ClientError, partition: &str) -> String {
+    // The history of a partition shows nothing wrong if its leader is healthy and only the remote store fails.
+    if error.code() == Some(ErrorCode::KafkaStorageError) {
+        return "run `dohle status`".to_owned();
+    }
+    format!("run `dohle explain partition {partition}`")
 }
 
 /// Waits for the caller's `Commit` call. The timeout frees the reader and the group's partitions.
@@ -393,6 +402,14 @@ fn to_message(partition: PartitionIndex, candidate: Candidate) -> Result<TopicRe
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_storage_error_leads_to_the_findings() {
+        let code = ErrorCode::KafkaStorageError;
+        let storage = ClientError::Rejected { resource: "a-0".into(), code, message: String::new() };
+        assert_eq!(suggest_command(&storage, "a-0"), "run `dohle status`");
+        assert_eq!(suggest_command(&ClientError::NoLeader("a-0".into()), "a-0"), "run `dohle explain partition a-0`");
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_reader_does_not_wait_for_a_commit_for_ever() {

@@ -403,7 +403,10 @@ impl FetchPosition {
 }
 
 fn partition_error(partition: &TopicPartition, code: ErrorCode) -> ClientError {
-    ClientError::rejected(partition, code, None)
+    // Kafka's text for this code blames a disk, but a fetch also gets it if the remote store fails.
+    let is_storage_error = code == ErrorCode::KafkaStorageError;
+    let message = is_storage_error.then_some("the broker cannot read the records from its disk or the remote store");
+    ClientError::rejected(partition, code, message)
 }
 
 /// Decodes a partition's fetched records. Skips records before offset `from`, and an incomplete last batch.
@@ -441,5 +444,19 @@ pub(super) fn next_batch(bytes: &mut Bytes) -> Result<Option<Batch>, RecordError
     match BatchHeader::parse(bytes) {
         Ok(next) if next.base_offset < end => Err(RecordError::Overlap { end: end.0, next: next.base_offset.0 }),
         _ => Ok(Some(batch)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::PartitionIndex;
+
+    #[test]
+    fn a_storage_error_does_not_blame_only_the_disk() {
+        let partition = TopicPartition::new(&"clicks".into(), PartitionIndex(0));
+        let describe = |code| partition_error(&partition, code).to_string();
+        assert!(describe(ErrorCode::KafkaStorageError).contains("remote store"));
+        assert!(!describe(ErrorCode::NotLeaderOrFollower).contains("remote store"));
     }
 }
