@@ -61,7 +61,8 @@ impl Source {
         let split = url.trim_end_matches('/').rsplit_once('/').filter(|(parent, _)| *parent != "s3:/");
         if is_cluster_directory && let Some((parent, directory)) = split {
             if directory == own_directory {
-                return Err(HintedError::new("that is this cluster's own directory"));
+                let error = HintedError::new("that is this cluster's own directory");
+                return Err(error.with_hint("send the command to the new cluster, with --admin or DOHLE_ADMIN"));
             }
             let bucket = Bucket::new(open(&format!("{parent}/"))?, directory, Arc::default());
             return Self::of(bucket).await;
