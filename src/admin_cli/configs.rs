@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::target::{AdminClient, Target, render};
+use super::tiering_off::{describe_loss, switches_tiering_off};
 use crate::base::World;
 use crate::cli_core::arguments::parse_key_value;
 use crate::cli_core::console::{Console, Output, TextTable, printable};
@@ -62,6 +63,9 @@ Examples:
         /// Validate the change without making it
         #[arg(long)]
         dry_run: bool,
+        /// Switch a topic's tiering off without a confirmation prompt; a script must pass this flag
+        #[arg(short, long)]
+        yes: bool,
     },
     /// Remove settings, so that the values of the next level apply again
     #[command(after_help = "Examples:\n  dohle config unset --topic orders retention.ms")]
@@ -74,6 +78,9 @@ Examples:
         /// Validate the change without making it
         #[arg(long)]
         dry_run: bool,
+        /// Switch a topic's tiering off without a confirmation prompt; a script must pass this flag
+        #[arg(short, long)]
+        yes: bool,
     },
 }
 
@@ -176,11 +183,13 @@ impl ClusterAccess {
             let output = self.output();
             let text = match command {
                 SettingCommand::Get { keys, all, owner } => get(&owner, keys, all, &admin, output).await?,
-                SettingCommand::Set { settings, owner, dry_run } => {
-                    alter(&owner, settings, Vec::new(), dry_run, &admin, output, console).await?
+                SettingCommand::Set { settings, owner, dry_run, yes } => {
+                    let change = ConfigChange { settings, unset: Vec::new(), dry_run, yes };
+                    alter(&owner, change, &admin, output, console).await?
                 }
-                SettingCommand::Unset { keys, owner, dry_run } => {
-                    alter(&owner, Vec::new(), keys, dry_run, &admin, output, console).await?
+                SettingCommand::Unset { keys, owner, dry_run, yes } => {
+                    let change = ConfigChange { settings: Vec::new(), unset: keys, dry_run, yes };
+                    alter(&owner, change, &admin, output, console).await?
                 }
             };
             console.print_report(&text);
@@ -348,16 +357,24 @@ fn format_entry(entry: &ConfigEntry) -> String {
     }
 }
 
+#[derive(Default)]
+pub(super) struct ConfigChange {
+    pub settings: Vec<(String, String)>,
+    pub unset: Vec<String>,
+    pub dry_run: bool,
+    /// Whether the operator has already confirmed that the change may switch tiering off.
+    pub yes: bool,
+}
+
 /// Sets and removes keys in one atomic change, and describes the change.
 pub(super) async fn alter(
     owner: &Owner,
-    settings: Vec<(String, String)>,
-    unset: Vec<String>,
-    dry_run: bool,
+    change: ConfigChange,
     admin: &AdminClient,
     output: Output,
     console: &mut Console,
 ) -> Result<String, CliError> {
+    let ConfigChange { settings, unset, dry_run, yes } = change;
     let set = to_unique_map(settings)?;
     let is_secret = |name: &str| owner.find_key(name).is_some_and(|key| key.kind == ValueType::Password);
     if set.keys().any(|key| is_secret(key)) {
@@ -376,7 +393,20 @@ pub(super) async fn alter(
         unset,
         ..Default::default()
     };
-    let altered = admin.call(ConfigsClient::new(admin.channel()).alter(request)).await?;
+    let mut client = ConfigsClient::new(admin.channel());
+    if let Some(topic) = &owner.topic
+        && switches_tiering_off(&before, &set, &request.unset)
+    {
+        // A change that the cluster refuses gets no prompt.
+        Box::pin(admin.call(client.alter(AlterConfigRequest { validate_only: true, ..request.clone() }))).await?;
+        let warning = Box::pin(describe_loss(admin, topic)).await;
+        if !dry_run && !yes {
+            console.confirm_always(&warning, false)?;
+        } else if output == Output::Table {
+            console.eprintln(&format!("warning: {warning}"));
+        }
+    }
+    let altered = admin.call(client.alter(request)).await?;
     if output == Output::Table {
         warn_about_retention(owner, &set, console);
     }

@@ -6,7 +6,7 @@
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 
-use super::configs::{self, Owner};
+use super::configs::{self, ConfigChange, Owner};
 use super::dry_run::DryRun;
 use super::target::AdminClient;
 use super::topic_views::{fetch_topic, parse_topic_name};
@@ -62,7 +62,8 @@ pub(super) async fn enable(
         settings.push((DEAD_LETTER_COPIES.to_owned(), "true".to_owned()));
     }
     let owner = Owner::group(group);
-    Box::pin(configs::alter(&owner, settings, Vec::new(), dry_run, admin, output, console)).await
+    let change = ConfigChange { settings, dry_run, ..ConfigChange::default() };
+    Box::pin(configs::alter(&owner, change, admin, output, console)).await
 }
 
 /// Fails if the brokers would not write to a topic with this name.
@@ -102,5 +103,6 @@ async fn prepare_topic(
         return Box::pin(topics::create(args, admin, output, console)).await;
     }
     let owner = Owner::topic(topic);
-    Box::pin(configs::alter(&owner, config, Vec::new(), dry_run, admin, output, console)).await
+    let change = ConfigChange { settings: config, dry_run, ..ConfigChange::default() };
+    Box::pin(configs::alter(&owner, change, admin, output, console)).await
 }

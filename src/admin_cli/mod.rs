@@ -15,6 +15,7 @@ mod listing;
 mod login;
 mod target;
 mod throttle;
+mod tiering_off;
 
 mod acls;
 mod apply;

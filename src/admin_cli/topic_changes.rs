@@ -2,7 +2,7 @@
 
 use clap::{ArgGroup, Args};
 
-use super::configs::{self, Owner};
+use super::configs::{self, ConfigChange, Owner};
 use super::target::{AdminClient, render};
 use super::topic_views::{count_partitions, fetch_topic, new_client, parse_topic_name};
 use crate::base::World;
@@ -37,6 +37,9 @@ pub(crate) struct AlterArgs {
     /// Validate the change without making it
     #[arg(long)]
     dry_run: bool,
+    /// Switch tiering off without a confirmation prompt; a script must pass this flag
+    #[arg(short, long)]
+    yes: bool,
 }
 
 #[derive(Args)]
@@ -104,7 +107,8 @@ pub(super) async fn alter(
     output: Output,
     console: &mut Console,
 ) -> Result<String, CliError> {
-    configs::alter(&Owner::topic(args.topic), args.config, args.unset, args.dry_run, admin, output, console).await
+    let change = ConfigChange { settings: args.config, unset: args.unset, dry_run: args.dry_run, yes: args.yes };
+    configs::alter(&Owner::topic(args.topic), change, admin, output, console).await
 }
 
 pub(super) async fn add_partitions(

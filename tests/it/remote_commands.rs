@@ -73,4 +73,10 @@ fn the_commands_show_remote_records_and_find_their_damage() {
     assert_eq!(dohle(&cluster, 1, "remote claim").0, Some(5), "a script should have to confirm a claim");
     wait_for_output(&cluster, 1, "remote claim --dry-run", 0, "would claim the directory");
     wait_for_output(&cluster, 1, "remote claim --yes", 0, "claimed the directory");
+
+    let switch_off = "config set --topic clicks remote.storage.enable=false remote.log.delete.on.disable=true";
+    let loss = "deletes what topic clicks has only in the store: currently 0 records";
+    wait_for_output(&cluster, 1, &format!("{switch_off} --dry-run"), 0, loss);
+    wait_for_output(&cluster, 1, switch_off, 5, loss);
+    wait_for_output(&cluster, 1, &format!("{switch_off} --yes"), 0, "set remote.storage.enable=false");
 }

@@ -20,6 +20,7 @@ use super::steps::{Change, Plan, Registration, Step};
 use crate::config::CLUSTER_SETTING_KEYS;
 use crate::grpc::admin::CreateTopicRequest;
 use crate::metadata::acls::{WILDCARD, WILDCARD_PRINCIPAL};
+use crate::metadata::configs::{REMOTE_STORAGE_ENABLE, is_true};
 use crate::metadata::quotas::QuotaEntity;
 use crate::metadata::security::ADMIN_USER;
 use crate::security::Principal;
@@ -106,7 +107,11 @@ impl Planner<'_> {
             let end = Retention::resolve(&change.result, &cluster.result, &state.startup);
             let topic_first = Retention::resolve(&change.result, &state.settings, &state.startup);
             let cluster_first = Retention::resolve(current, &cluster.result, &state.startup);
-            let losses = start.list_losses(end);
+            let mut losses = start.list_losses(end);
+            let is_tiered = |settings: &Settings| settings.get(REMOTE_STORAGE_ENABLE).is_some_and(|it| is_true(it));
+            if is_tiered(current) && !is_tiered(&change.result) {
+                losses.push("the records that are only in the remote store will be deleted".to_owned());
+            }
 
             let Some(mut step) = change.into_step(Some(name)) else {
                 cluster_warnings.extend(losses.iter().map(|loss| format!("in topic {name}, {loss}")));

@@ -219,6 +219,12 @@ fn a_plan_adds_and_changes_but_removes_nothing() {
 fn a_plan_warns_about_lost_records_and_loses_none_between_its_steps() {
     let rows = [
         (
+            "topics.a.config.remote.storage.enable = true",
+            "topics.a.config.remote.storage.enable = false",
+            "change topic a | remote.storage.enable: true -> false | warning: the records that are only in the remote \
+             store will be deleted",
+        ),
+        (
             "topics.a = {}",
             "topics.a.config.retention.ms = '1d'",
             "change topic a | retention.ms: inherited -> 86400000 (1 day) | warning: records older than 1 day will be \
