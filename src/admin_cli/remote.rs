@@ -237,6 +237,12 @@ fn format_report(report: &RemoteCheckReport) -> String {
     for key in &report.unknown {
         text += &format!("note: the metadata does not know {}, which is never deleted\n", printable(key));
     }
+    for topic in &report.topics_without_records {
+        text += &format!("topic {} has no remote records\n", printable(topic));
+    }
+    if report.partitions == 0 && !report.topics_without_records.is_empty() {
+        return text;
+    }
     let partitions = count_of(report.partitions, "partition");
     let objects = count_of(report.objects, "object");
     format!("{text}checked {partitions} with {objects} ({})\n", format_size(report.bytes))

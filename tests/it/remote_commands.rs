@@ -57,6 +57,8 @@ fn the_commands_show_remote_records_and_find_their_damage() {
     wait_for_output(&cluster, 1, "topic delete clicks --dry-run", 0, "B in the remote store");
     wait_for_output(&cluster, 1, "topic trim clicks --before-offset 4 --dry-run", 0, "including 4 in the remote store");
     wait_for_output(&cluster, 1, "remote check --data", 0, "checked 1 partition with");
+    let text = wait_for_output(&cluster, 1, "remote check plain", 0, "topic plain has no remote records");
+    assert!(!text.contains("checked 0 partitions"), "{text}");
     wait_for_output(&cluster, 1, "remote check missing", 4, "topic missing does not exist");
 
     // Only a check that reads the records can find a changed byte.

@@ -171,6 +171,8 @@ impl State {
                 state.total_bytes = state.total_bytes.saturating_add(log.bytes());
             }
         }
+        let queued: BTreeSet<&str> = state.queue.iter().map(|(name, _)| &**name).collect();
+        state.report.topics_without_records = selected.difference(&queued).copied().map(str::to_owned).collect();
         state
     }
 
