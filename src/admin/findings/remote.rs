@@ -152,6 +152,11 @@ fn parse_topic_id(key: &str) -> Option<TopicId> {
     id.parse().ok()
 }
 
+const WAITING_FOLLOWER_HINT: &str = "repair the node's access to the store, or the object that the reason names";
+const WAITING_LEADER_HINT: &str = "repair the node's access to the store, or the object that the reason names. If the \
+    store is lost for good, switch the topic's tiering off, which gives up its remote records. After a recovery of the \
+    quorum, also create an empty store and run `dohle remote claim --accept-loss`. See docs/tiered-storage.md";
+
 fn find_waits(state: &ClusterState) -> Vec<Finding> {
     let mut findings = Vec::new();
     for (node, report) in state.remote_reports() {
@@ -160,6 +165,7 @@ fn find_waits(state: &ClusterState) -> Vec<Finding> {
             (Id::RemoteFollowerWaiting, &report.waiting_followers, "copy", "It stays out of their ISRs until then."),
         ];
         for (id, list, verb, consequence) in lists {
+            let hint = if id == Id::RemoteLeaderWaiting { WAITING_LEADER_HINT } else { WAITING_FOLLOWER_HINT };
             for delayed in list.iter().filter(|delayed| is_checked(state, delayed)) {
                 let sentence = format!(
                     "Node {node} must read the remote store before it can {verb} {} of topic {}. {consequence}",
@@ -168,7 +174,7 @@ fn find_waits(state: &ClusterState) -> Vec<Finding> {
                 );
                 let finding = new_topic_finding(id, node, delayed, sentence)
                     .with_evidence("waiting for", format_period(delayed.delay_ms / 1_000))
-                    .with_hint("repair the node's access to the store, or the object that the reason names");
+                    .with_hint(hint);
                 findings.push(with_reason(Finding { count: Some(delayed.partitions), ..finding }, delayed));
             }
         }

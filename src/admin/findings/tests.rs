@@ -446,6 +446,12 @@ fn a_tenant_sees_that_its_uploads_are_blocked_but_not_the_error() {
 }
 
 #[test]
+fn a_waiting_leader_has_a_way_out_without_the_store() {
+    let hint = diagnose_after(|it| keeper(it).waiting_leaders = delayed(1, Some("why"))).remove(0).hint.unwrap();
+    assert!(hint.contains("tiering off") && hint.contains("dohle remote claim --accept-loss"), "{hint}");
+}
+
+#[test]
 fn each_fault_causes_exactly_its_findings() {
     for (number, (fault, ids, command)) in CASES.iter().chain(REMOTE_CASES).enumerate() {
         let findings = diagnose_after(*fault);
