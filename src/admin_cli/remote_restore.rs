@@ -108,13 +108,16 @@ fn format_report(report: &RestoreReport, is_dry_run: bool) -> String {
     info.push(["schema records".into(), report.schema_records.to_string()]);
     text += &info.render();
 
-    let mut topics = TextTable::new(["TOPIC", "PARTITIONS", "OUTCOME", "SIZE", "NEWEST-RECORD"]);
+    let column = if is_dry_run { "PLAN" } else { "OUTCOME" };
+    let mut topics = TextTable::new(["TOPIC", "PARTITIONS", column, "SIZE", "NEWEST-RECORD"]);
     for topic in &report.topics {
         let size = format_bytes(topic.bytes as f64);
         let age = topic.newest_record_age_ms.map_or_else(|| "-".to_owned(), format_age);
-        topics.push([topic.name.clone(), topic.partitions.to_string(), topic.outcome.clone(), size, age]);
+        let outcome = if is_dry_run { to_plan(&topic.outcome) } else { topic.outcome.as_str() };
+        topics.push([topic.name.clone(), topic.partitions.to_string(), outcome.to_owned(), size, age]);
     }
-    text += &format!("\n{}\nnot restored:\n", topics.render());
+    let heading = if is_dry_run { "would not restore" } else { "not restored" };
+    text += &format!("\n{}\n{heading}:\n", topics.render());
     for missing in &report.missing {
         text += &format!("  {}: {}\n", printable(&missing.name), printable(&missing.reason));
     }
@@ -125,10 +128,29 @@ fn format_report(report: &RestoreReport, is_dry_run: bool) -> String {
     text
 }
 
+/// Rewords an outcome that has not happened yet.
+fn to_plan(outcome: &str) -> &str {
+    match outcome {
+        "restored" => "restore",
+        "empty" => "create-empty",
+        "kept" => "keep",
+        "skipped" => "skip",
+        other => other,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::grpc::admin::NotRestored;
+    use crate::grpc::admin::{NotRestored, TopicOfBackup};
+
+    #[test]
+    fn a_dry_run_does_not_claim_to_have_restored_anything() {
+        let topics = vec![TopicOfBackup { outcome: "restored".to_owned(), ..TopicOfBackup::default() }];
+        let report = RestoreReport { topics, ..RestoreReport::default() };
+        assert!(!format_report(&report, true).contains("restored"));
+        assert!(format_report(&report, false).contains(" restored "));
+    }
 
     #[test]
     fn a_report_shows_the_ages_and_what_is_missing() {

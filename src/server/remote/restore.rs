@@ -156,6 +156,7 @@ async fn run(
 
     let mut report = report::describe(&backup, &plan, offsets.as_deref(), &ranges, world.clock.now());
     source.directory().clone_into(&mut report.directory);
+    report.acls -= acls.omitted;
     report.warnings.extend(acls.warning.into_iter().chain(source.first.warning.clone()));
     report.missing.extend(acls.missing.into_iter().chain(target.missing));
     Ok(report)

@@ -2,6 +2,7 @@
 
 use super::plan::{Action, Plan, skip_hint};
 use super::report::{list_first, not_restored};
+use crate::base::counts::count_of;
 use crate::base::error::HintedError;
 use crate::base::quote::excerpt;
 use crate::grpc::admin::NotRestored;
@@ -14,6 +15,8 @@ use crate::server::remote::backup::contents::{Catalog, Protection};
 pub(super) struct AccessPlan {
     /// The ACLs to create, in order.
     pub acls: Vec<Acl>,
+    /// The number of ACLs in the backup that this cluster will still lack.
+    pub omitted: u64,
     pub missing: Option<NotRestored>,
     pub warning: Option<String>,
 }
@@ -48,7 +51,8 @@ pub(super) fn plan_access(
     if plan.is_resumed {
         check_new_topics(catalog, plan, &acls, here)?;
         let reason = "a repeated restore adds none";
-        access.missing = (!acls.is_empty()).then(|| not_restored(format!("{} ACL(s)", acls.len()), reason));
+        access.omitted = acls.len() as u64;
+        access.missing = (!acls.is_empty()).then(|| not_restored(count_of(access.omitted, "ACL"), reason));
         return Ok(access);
     }
 
@@ -56,7 +60,8 @@ pub(super) fn plan_access(
     let grants = acls.iter().filter(|acl| is_allow(acl)).count();
     if here.checks_acls && !catalog.protection.checks_acls && grants > 0 {
         let reason = "the source ignored its ACLs, so anyone may have created them; run `dohle acl grant`";
-        access.missing = Some(not_restored(format!("{grants} ACL(s) that allow access"), reason));
+        access.omitted = grants as u64;
+        access.missing = Some(not_restored(count_of(access.omitted, "ALLOW ACL"), reason));
         acls.retain(|acl| !is_allow(acl));
     }
 

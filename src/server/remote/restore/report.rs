@@ -5,6 +5,7 @@ use std::fmt::Display;
 use super::plan::{Action, DEAD_LETTER_SETTINGS, Plan};
 use super::positions::{Position, Ranges, list_positions};
 use crate::base::clock::WallMillis;
+use crate::base::counts::count_of;
 use crate::base::quote::excerpt;
 use crate::grpc::admin::{NotRestored, RestoreReport, TopicOfBackup};
 use crate::metadata::configs::REMOTE_COPY_DISABLE;
@@ -147,10 +148,10 @@ fn list_other_omissions(backup: &Backup, plan: &Plan, has_offsets: bool, missing
     }
     if catalog.users > 0 {
         let reason = "a backup has no credentials; run `dohle user create`";
-        missing.push(not_restored(format!("{} user(s)", catalog.users), reason));
+        missing.push(not_restored(count_of(catalog.users, "user"), reason));
     }
     if catalog.mirrors > 0 {
-        missing.push(not_restored(format!("{} mirror(s)", catalog.mirrors), "their topics are now ordinary ones"));
+        missing.push(not_restored(count_of(catalog.mirrors, "mirror"), "mirrored topics become ordinary ones"));
     }
     for (group, settings) in &catalog.group_settings {
         if settings.keys().any(|key| key.starts_with(DEAD_LETTER_SETTINGS)) {

@@ -352,6 +352,7 @@ fn an_acl_that_anyone_could_create_grants_nothing_in_a_locked_cluster() {
         let access = plan_access(&catalog, &plan, &Image::default(), here).unwrap();
         let expected = if is_granted { vec![deny.clone(), allow.clone()] } else { vec![deny.clone()] };
         assert_eq!(access.acls, expected);
+        assert_eq!(access.omitted, u64::from(!is_granted));
         assert_eq!((access.warning.is_some(), access.missing.is_none()), (is_granted, is_granted));
     }
 }
