@@ -198,18 +198,11 @@ async fn end_unknown(
 
     // A commit of only some partitions would expose a part of the transaction, and report that as a success. An ongoing
     // transaction is no such part, but the producer's next one.
-    let (hanging, refused_count) = end_each(session, open, commit, true).await?;
-    if commit && refused_count > 0 {
-        let message =
-            format!("the transaction of producer {producer} does not hang, or its coordinator rules out a commit");
-        return Err(Status::failed_precondition(message));
+    let (hanging, refusals) = end_each(session, open, commit, true).await?;
+    if !refusals.is_empty() && (commit || hanging.is_empty()) {
+        return Err(Status::failed_precondition(explain_refusals(producer, commit, &refusals)));
     }
     if hanging.is_empty() {
-        if refused_count > 0 {
-            let message =
-                format!("the transaction of producer {producer} does not hang, or its coordinator rules out an abort");
-            return Err(Status::failed_precondition(message));
-        }
         let message =
             format!("the transaction of producer {producer} does not hang, so its coordinator decides the outcome");
         let hint = "find its transactional id with `dohle transaction list`, and abort that";
@@ -256,27 +249,38 @@ async fn end_unknown(
     Ok(TransactionSummary { state, producer_id: producer.0, producer_epoch: -1, partitions, ..Default::default() })
 }
 
+fn explain_refusals(producer: ProducerId, is_commit: bool, refusals: &[HangingCheck]) -> String {
+    let (wanted, stored, other) =
+        if is_commit { ("a commit", "aborted", "abort") } else { ("an abort", "committed", "commit") };
+    if !refusals.contains(&HangingCheck::ContradictsStore) {
+        return format!("the transaction of producer {producer} does not hang, or its coordinator rules out {wanted}");
+    }
+    let message = format!("the remote store has records of this transaction of producer {producer} as {stored}");
+    let hint = format!("end it in the same way, with `dohle transaction {other}`");
+    join_hints(message, [hint])
+}
+
 /// The partitions in which a producer has a transaction open, each with the producer's state there.
 type OpenTransactions = Vec<(TopicPartition, ProducerState)>;
 
-/// Ends those of the open transactions that hang, and returns them with the number of rejections. Each leader makes
+/// Ends those of the open transactions that hang, and returns them with the reasons of the refusals. Each leader makes
 /// that check itself, because only it can do so atomically with the marker.
 async fn end_each(
     session: &RelaySession,
     open: OpenTransactions,
     is_commit: bool,
     validate_only: bool,
-) -> Result<(OpenTransactions, usize), ClientError> {
+) -> Result<(OpenTransactions, Vec<HangingCheck>), ClientError> {
     let mut hanging = Vec::new();
-    let mut refused_count = 0;
+    let mut refusals = Vec::new();
     for (partition, state) in open {
         match session.cluster.end_if_hanging(&partition, &state, is_commit, validate_only).await? {
             HangingCheck::Passed => hanging.push((partition, state)),
             HangingCheck::Ongoing => {}
-            HangingCheck::Refused => refused_count += 1,
+            refusal @ (HangingCheck::Refused | HangingCheck::ContradictsStore) => refusals.push(refusal),
         }
     }
-    Ok((hanging, refused_count))
+    Ok((hanging, refusals))
 }
 
 /// Describes a transactional id on which the caller may perform `operation`.
@@ -390,6 +394,15 @@ mod tests {
         assert_eq!(wait_for_abort(std::future::pending::<Result<(), ()>>(), is_done).await, Ok(()));
         assert_eq!(started.elapsed().as_secs(), 6);
         assert!(!is_fenced(&before, &payments("CompleteAbort")), "an earlier abort has not fenced the producer");
+    }
+
+    #[test]
+    fn a_refusal_by_the_store_does_not_blame_the_coordinator() {
+        let text = explain_refusals(ProducerId(7), false, &[HangingCheck::Refused, HangingCheck::ContradictsStore]);
+        assert!(text.contains("as committed") && text.contains("`dohle transaction commit`"), "{text}");
+        assert!(!text.contains("coordinator"), "{text}");
+        let text = explain_refusals(ProducerId(7), true, &[HangingCheck::Refused]);
+        assert!(text.ends_with("its coordinator rules out a commit"), "{text}");
     }
 
     #[test]

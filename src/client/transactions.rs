@@ -28,6 +28,8 @@ pub(crate) enum HangingCheck {
     Ongoing,
     /// The transaction has ended, its coordinator is ending it, or it is known to have the other outcome.
     Refused,
+    /// The remote store has the other outcome for the uploaded records of the transaction.
+    ContradictsStore,
 }
 
 /// The timeout of a coordinator request.
@@ -181,8 +183,10 @@ impl KafkaCluster {
         let request = WriteTxnMarkersRequest { markers: vec![marker], ..Default::default() };
         let markers = self.dial_leader(partition).await?.call(&request, REQUEST_TIMEOUT).await?.markers;
         let mut results = markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions);
-        match results.next().ok_or(ClientError::NoResponse)?.error_code {
+        let result = results.next().ok_or(ClientError::NoResponse)?;
+        match result.error_code {
             ErrorCode::ConcurrentTransactions => Ok(HangingCheck::Ongoing),
+            ErrorCode::InvalidTxnState if result.contradicts_store => Ok(HangingCheck::ContradictsStore),
             ErrorCode::InvalidTxnState => Ok(HangingCheck::Refused),
             code => check_code(partition, code).map(|()| HangingCheck::Passed),
         }

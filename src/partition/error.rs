@@ -86,6 +86,8 @@ pub enum PartitionError {
     /// The cause is logged as `remote.read_failed`. It names objects, which are no concern of a client.
     #[error("these records cannot be read from remote storage; run `dohle remote status`")]
     RemoteUnavailable,
+    #[error("the remote store has the other outcome for the uploaded records of this transaction")]
+    ContradictsStore,
     /// An error from the coordinator that stores its state in this partition.
     #[error("the coordinator that owns this partition rejected the request")]
     Coordinator { code: ErrorCode },
@@ -194,7 +196,7 @@ impl PartitionError {
             Self::RequestTimedOut => ErrorCode::RequestTimedOut,
             Self::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequenceNumber,
             Self::InvalidProducerEpoch => ErrorCode::InvalidProducerEpoch,
-            Self::UnknownTransaction | Self::OutsideTransaction => ErrorCode::InvalidTxnState,
+            Self::UnknownTransaction | Self::OutsideTransaction | Self::ContradictsStore => ErrorCode::InvalidTxnState,
             Self::CoordinatorFenced { .. } => ErrorCode::TransactionCoordinatorFenced,
             // The condition is temporary, but librdkafka treats THROTTLING_QUOTA_EXCEEDED as fatal when producing.
             // Every client retries NOT_ENOUGH_REPLICAS and knows that nothing was written.

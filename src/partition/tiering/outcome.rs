@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use tracing::warn;
 
-use crate::kafka_wire::ErrorCode;
 use crate::metadata::remote::RemoteLog;
 use crate::partition::PartitionError;
 use crate::partition::state::Partition;
@@ -31,9 +30,7 @@ impl Partition {
         let lookup = async move { find_outcome(&reader, key, remote, open).await };
 
         match access.run(lookup).await.ok_or(PartitionError::RemoteUnavailable)? {
-            Ok(Some(was_committed)) if was_committed != is_commit => {
-                Err(PartitionError::Coordinator { code: ErrorCode::InvalidTxnState })
-            }
+            Ok(Some(was_committed)) if was_committed != is_commit => Err(PartitionError::ContradictsStore),
             Ok(_) => Ok(()),
             Err(error) => {
                 warn!(
