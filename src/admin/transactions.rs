@@ -198,9 +198,9 @@ async fn end_unknown(
 
     // A commit of only some partitions would expose a part of the transaction, and report that as a success. An ongoing
     // transaction is no such part, but the producer's next one.
-    let (hanging, refusals) = end_each(session, open, commit, true).await?;
-    if !refusals.is_empty() && (commit || hanging.is_empty()) {
-        return Err(Status::failed_precondition(explain_refusals(producer, commit, &refusals)));
+    let (hanging, rejections) = end_each(session, open, commit, true).await?;
+    if !rejections.is_empty() && (commit || hanging.is_empty()) {
+        return Err(Status::failed_precondition(explain_rejections(producer, commit, &rejections)));
     }
     if hanging.is_empty() {
         let message =
@@ -249,10 +249,10 @@ async fn end_unknown(
     Ok(TransactionSummary { state, producer_id: producer.0, producer_epoch: -1, partitions, ..Default::default() })
 }
 
-fn explain_refusals(producer: ProducerId, is_commit: bool, refusals: &[HangingCheck]) -> String {
+fn explain_rejections(producer: ProducerId, is_commit: bool, rejections: &[HangingCheck]) -> String {
     let (wanted, stored, other) =
         if is_commit { ("a commit", "aborted", "abort") } else { ("an abort", "committed", "commit") };
-    if !refusals.contains(&HangingCheck::ContradictsStore) {
+    if !rejections.contains(&HangingCheck::ContradictsStore) {
         return format!("the transaction of producer {producer} does not hang, or its coordinator rules out {wanted}");
     }
     let message = format!("the remote store has records of this transaction of producer {producer} as {stored}");
@@ -263,7 +263,7 @@ fn explain_refusals(producer: ProducerId, is_commit: bool, refusals: &[HangingCh
 /// The partitions in which a producer has a transaction open, each with the producer's state there.
 type OpenTransactions = Vec<(TopicPartition, ProducerState)>;
 
-/// Ends those of the open transactions that hang, and returns them with the reasons of the refusals. Each leader makes
+/// Ends those of the open transactions that hang, and returns them with the reason of each rejection. Each leader makes
 /// that check itself, because only it can do so atomically with the marker.
 async fn end_each(
     session: &RelaySession,
@@ -272,15 +272,15 @@ async fn end_each(
     validate_only: bool,
 ) -> Result<(OpenTransactions, Vec<HangingCheck>), ClientError> {
     let mut hanging = Vec::new();
-    let mut refusals = Vec::new();
+    let mut rejections = Vec::new();
     for (partition, state) in open {
         match session.cluster.end_if_hanging(&partition, &state, is_commit, validate_only).await? {
             HangingCheck::Passed => hanging.push((partition, state)),
             HangingCheck::Ongoing => {}
-            refusal @ (HangingCheck::Refused | HangingCheck::ContradictsStore) => refusals.push(refusal),
+            rejection @ (HangingCheck::Refused | HangingCheck::ContradictsStore) => rejections.push(rejection),
         }
     }
-    Ok((hanging, refusals))
+    Ok((hanging, rejections))
 }
 
 /// Describes a transactional id on which the caller may perform `operation`.
@@ -397,11 +397,11 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_by_the_store_does_not_blame_the_coordinator() {
-        let text = explain_refusals(ProducerId(7), false, &[HangingCheck::Refused, HangingCheck::ContradictsStore]);
+    fn a_rejection_by_the_store_does_not_blame_the_coordinator() {
+        let text = explain_rejections(ProducerId(7), false, &[HangingCheck::Refused, HangingCheck::ContradictsStore]);
         assert!(text.contains("as committed") && text.contains("`dohle transaction commit`"), "{text}");
         assert!(!text.contains("coordinator"), "{text}");
-        let text = explain_refusals(ProducerId(7), true, &[HangingCheck::Refused]);
+        let text = explain_rejections(ProducerId(7), true, &[HangingCheck::Refused]);
         assert!(text.ends_with("its coordinator rules out a commit"), "{text}");
     }
 

@@ -17,7 +17,7 @@ pub(super) fn switches_tiering_off(before: &[ConfigEntry], set: &BTreeMap<String
     was_on && (is_set_off || unset.iter().any(|key| key == REMOTE_STORAGE_ENABLE))
 }
 
-/// Asks the topic's leaders what it would lose, and returns a warning.
+/// Queries the topic's leaders, and returns a warning about what it would lose.
 pub(super) async fn describe_loss(admin: &AdminClient, topic: &str) -> String {
     format_loss(topic, Sample::take_topic(admin, topic).await.as_ref().and_then(count_remote_only))
 }

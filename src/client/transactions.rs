@@ -186,7 +186,7 @@ impl KafkaCluster {
         let result = results.next().ok_or(ClientError::NoResponse)?;
         match result.error_code {
             ErrorCode::ConcurrentTransactions => Ok(HangingCheck::Ongoing),
-            ErrorCode::InvalidTxnState if result.contradicts_store => Ok(HangingCheck::ContradictsStore),
+            ErrorCode::InvalidTxnState if result.is_contradicted => Ok(HangingCheck::ContradictsStore),
             ErrorCode::InvalidTxnState => Ok(HangingCheck::Refused),
             code => check_code(partition, code).map(|()| HangingCheck::Passed),
         }

@@ -238,14 +238,14 @@ impl Transactions<'_> {
         }
 
         let is_left_out = matches!(outcome, Ok(MarkerOutcome::LeftOut(_)));
-        let contradicts_store = request.if_hanging && matches!(outcome, Err(PartitionError::ContradictsStore));
+        let is_contradicted = request.if_hanging && matches!(outcome, Err(PartitionError::ContradictsStore));
         let (error_code, end) = match outcome {
             Ok(MarkerOutcome::Written(end) | MarkerOutcome::LeftOut(end)) => (ErrorCode::None, Some(end)),
             Ok(MarkerOutcome::Settled) => (ErrorCode::None, None),
             Ok(MarkerOutcome::Unconfirmed(end)) => (ErrorCode::ConcurrentTransactions, Some(end)),
             Err(error) => (error.logged_code(API, client, &topic.name, target.index.0), None),
         };
-        WritableTxnMarkerPartitionResult { is_left_out, contradicts_store, ..to_result(target.index, error_code, end) }
+        WritableTxnMarkerPartitionResult { is_left_out, is_contradicted, ..to_result(target.index, error_code, end) }
     }
 
     /// Returns the ends of the open transactions that a marker without an epoch bump would end, if the controller then
