@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::UNIX_EPOCH;
 
 use bytes::Bytes;
+use rustix::fs::{CWD, Mode, mkfifoat};
 use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
@@ -81,6 +82,19 @@ async fn partial_files_are_hidden_and_the_old_ones_are_removed() {
     store.put("key", Bytes::new()).await.unwrap();
     assert_eq!(store.list("", 9).await.unwrap(), [ObjectInfo { key: "key".to_owned(), size: 0 }]);
     assert_eq!([old.exists(), recent.exists(), foreign.exists()], [false, true, true]);
+}
+
+#[tokio::test]
+async fn a_fifo_is_a_missing_object_and_holds_no_thread() {
+    let root = TempDir::new().unwrap();
+    mkfifoat(CWD, root.path().join("key"), Mode::RUSR).unwrap();
+    let store = open_directory(root.path());
+    for _ in 0..=MAX_DIRECTORY_CALLS {
+        assert_eq!(store.get("key", 0..1).await.unwrap_err().kind(), ErrorKind::NotFound);
+    }
+
+    store.put("key", Bytes::from_static(b"x")).await.unwrap();
+    assert_eq!(store.get("key", 0..1).await.unwrap(), Bytes::from_static(b"x"));
 }
 
 #[tokio::test(start_paused = true)]
