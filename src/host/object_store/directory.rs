@@ -13,12 +13,14 @@
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use rustix::fs::OFlags;
 use tokio::sync::Semaphore;
 
 use crate::base::executor::{BoxFuture, Executor};
@@ -178,7 +180,10 @@ fn remove_old_partial_files(root: &Path) {
 }
 
 fn read_object(path: &Path, range: Range<u64>) -> io::Result<Bytes> {
-    let mut file = unless_missing(File::open(path))?.ok_or(ErrorKind::NotFound)?;
+    // Opening a FIFO would otherwise keep its permit for ever, even after the object has been put back, and a few
+    // retries would take all permits. The flag has no effect on the reads of a regular file.
+    let opened = File::options().read(true).custom_flags(OFlags::NONBLOCK.bits() as i32).open(path);
+    let mut file = unless_missing(opened)?.ok_or(ErrorKind::NotFound)?;
     let metadata = file.metadata()?;
     if !metadata.is_file() {
         return Err(ErrorKind::NotFound.into());
