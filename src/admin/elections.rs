@@ -5,11 +5,12 @@ use tonic::{Request, Response, Status};
 use super::election_wait::Located;
 use super::handle::NodeHandle;
 use super::topics::{find_topic, origin, unexpected_reply};
-use crate::base::ids::{LogState, NodeId, PartitionIndex};
+use crate::base::ids::{LogEnd, LogState, NodeId, PartitionIndex};
 use crate::controller::{Command, ElectLeaders, ElectionKind, PartitionOutcome, RejectionCode, Reply};
 use crate::grpc::admin::{ElectReply, ElectRequest, Election};
 use crate::grpc::limits::MAX_ELECTIONS_PER_REQUEST;
 use crate::metadata::Image;
+use crate::metadata::remote::RemoteLog;
 use crate::server::audit::Outcome;
 use crate::server::http_auth::Caller;
 
@@ -74,10 +75,7 @@ fn describe_risk(image: &Image, (topic, index, partition): Located<'_>) -> Strin
     };
     let replicas = || partition.replicas.iter().copied();
     let best = replicas().filter_map(|node| usable_report(node)?.end).max();
-    let mut risk = match best {
-        Some(end) => format!("any records from offset {} on, where the best available log ends", end.offset.0),
-        None => "all records, because no running replica has a log".to_owned(),
-    };
+    let mut risk = describe_loss(best, image.remote().live_log(topic.id, index));
 
     let absent: Vec<String> =
         replicas().filter(|node| usable_report(*node).is_none()).map(|node| node.to_string()).collect();
@@ -85,4 +83,43 @@ fn describe_risk(image: &Image, (topic, index, partition): Located<'_>) -> Strin
         risk += &format!("; node(s) {} may still have them", absent.join(","));
     }
     risk
+}
+
+/// Names the first offset that may be lost. Operators reset groups to it, so too low an offset would repeat records.
+fn describe_loss(best: Option<LogEnd>, remote: Option<RemoteLog>) -> String {
+    // T6: a leader whose log does not continue the remote records restarts it at their end.
+    if let Some(segments) = remote.filter(RemoteLog::has_records).and_then(|remote| remote.segments)
+        && best.is_none_or(|end| end.offset < segments.end || end.epoch < segments.last_epoch)
+    {
+        return format!("any records from offset {} on, where those in the remote store end", segments.end.0);
+    }
+    match best {
+        Some(end) => format!("any records from offset {} on, where the best available log ends", end.offset.0),
+        None => "all records, because no running replica has a log".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::{LeaderEpoch, Offset};
+    use crate::metadata::remote::RemoteSegments;
+
+    #[test]
+    fn an_unclean_election_does_not_lose_the_remote_records() {
+        let log = |epoch, offset| Some(LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(offset) });
+        let segments = Some(RemoteSegments { end: Offset(100), last_epoch: LeaderEpoch(3), ..Default::default() });
+        let remote = |start| Some(RemoteLog { start: Offset(start), segments, ..Default::default() });
+        for (case, best, remote, expected) in [
+            ("no log", None, remote(0), "offset 100 on"),
+            ("a shorter log", log(3, 40), remote(0), "offset 100 on"),
+            ("a longer log that has diverged", log(2, 120), remote(0), "offset 100 on"),
+            ("a log that continues the store", log(3, 120), remote(0), "offset 120 on"),
+            ("only deleted remote records", None, remote(100), "all records"),
+            ("no tiering", log(3, 40), None, "offset 40 on"),
+        ] {
+            let loss = describe_loss(best, remote);
+            assert!(loss.contains(expected), "{case}: {loss}");
+        }
+    }
 }
