@@ -248,14 +248,14 @@ fn a_damaged_leader_epoch_is_reported_although_no_checksum_covers_it() {
 fn a_damaged_transaction_index_is_reported_even_if_the_marker_is_in_a_later_segment() {
     // The entry's producer id, first offset and marker offset end at these positions.
     for position in [9, 17, 25] {
-        // The transaction has the offsets 0 and 3, and the segments begin at 0, 1, 2 and 4.
+        // The transaction has the offsets 0 and 3. Its marker is much newer than the records, so it begins a segment.
         let leader = Leader::start();
         leader.begin_transaction();
         leader.roll();
         leader.roll();
         leader.abort_transaction();
         leader.roll();
-        let file = leader.node.context.world.disk.open(&leader.path(2, "txnindex"), OpenMode::Write).unwrap();
+        let file = leader.node.context.world.disk.open(&leader.path(3, "txnindex"), OpenMode::Write).unwrap();
         file.write_at(&[IoSlice::new(&[2])], position).unwrap();
 
         assert!(matches!(leader.upload(leader.begin(0)), Err(ExportError::Local(_))), "position {position}");
