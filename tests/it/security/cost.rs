@@ -125,9 +125,12 @@ impl Sweep {
         }
         self.measure(operation, User::Outsider, &Fill::default());
 
-        // An administrator only sends requests that have something to fill. The others include those that remove the
-        // node, which would end the test.
+        // An administrator only sends requests that have something to fill, or that only read. The others include those
+        // that remove the node, which would end the test.
         let administrator = (outcome == Outcome::Denied).then_some(User::Administrator);
+        if administrator.is_some() && (name.ends_with("/List") || name.ends_with("/Status")) {
+            self.measure(operation, User::Administrator, &Fill::default());
+        }
         for user in [User::Outsider, User::Tenant].into_iter().chain(administrator) {
             for slot in &slots {
                 match slot {
