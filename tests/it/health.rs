@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::kafka_api::{WireClient, create, topic};
-use crate::process::{DOHLE, http_get, poll_until};
+use crate::process::{DOHLE, http_get, http_text, poll_until};
 
 /// Runs an admin command against a node, and returns its exit code and its combined stdout and stderr.
 pub fn dohle(cluster: &Cluster, node: usize, args: &str) -> (Option<i32>, String) {
@@ -39,6 +39,18 @@ pub fn wait_for_output(cluster: &Cluster, node: usize, args: &str, code: i32, pa
 pub fn json_at(admin: &str, args: &str) -> Value {
     let output = Command::new(DOHLE).args(args.split(' ')).args(["-o", "json", "--admin", admin]).output().unwrap();
     serde_json::from_slice(&output.stdout).unwrap_or_default()
+}
+
+/// Waits until the first node exports a sample that starts with `prefix`, and whose value satisfies `is_done`.
+#[track_caller]
+pub fn wait_for_sample(cluster: &Cluster, prefix: &str, is_done: impl Fn(f64) -> bool) {
+    let scrape = || {
+        let text = http_text(cluster.admin(1), "/metrics").map(|(_, text)| text).unwrap_or_default();
+        let samples = text.lines().filter(|line| line.starts_with(prefix));
+        let values: Vec<f64> = samples.filter_map(|line| line.rsplit(' ').next()?.parse().ok()).collect();
+        values
+    };
+    poll_until(&format!("{prefix} has the expected value"), scrape, |values| values.iter().copied().any(&is_done));
 }
 
 /// Returns the output of `dohle quorum status` for the admin port at `admin`.

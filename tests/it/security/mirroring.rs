@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::Read;
 
+use bytes::Bytes;
 use flate2::read::GzDecoder;
 
 use super::commands::{Outcome, locked_node, shell};
@@ -103,7 +104,7 @@ fn check_deleted_copy_is_missed(target: &Cluster) {
 #[test]
 fn a_mirror_copies_the_acls_of_a_locked_source_and_never_reveals_its_password() {
     let source = locked_node();
-    let target = locked_node();
+    let mut target = locked_node();
     prepare_source(&source);
     let mut secrets = Secrets::default();
     secrets.add("the source's password", PASSWORD);
@@ -156,4 +157,8 @@ fn a_mirror_copies_the_acls_of_a_locked_source_and_never_reveals_its_password() 
     let status = || sh("dohle mirror status primary -o json").out;
     poll_until("the mirror reports the failed login", status, |status| status.contains("failed to authenticate"));
     assert_password_is_absent(&target, &secrets);
+
+    target.stop(1);
+    let history = fs::read(target.data_directory(1).join("history/00000000000000000001.history")).unwrap();
+    secrets.assert_absent("the history's file", &format!("{:?}", Bytes::from(history)), "primary");
 }

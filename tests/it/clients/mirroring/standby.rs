@@ -94,6 +94,7 @@ fn check_changes_follow(source: &Cluster, target: &Cluster) {
     append(source, TRIMMED, "later");
     trim(source, TRIMMED, TRIMMED_START + 10);
     commit(source, GROUP, ORDERS, 9);
+    register_when_ready(source, "payments-value", "long");
     assert_promotion_is_refused(target, "is paused");
     assert_eq!(find_leaders(target, REFUNDS), None);
 
@@ -103,6 +104,7 @@ fn check_changes_follow(source: &Cluster, target: &Cluster) {
     }
     wait_for_setting(target, ORDERS, "retention.ms", "123456789");
     poll_until("the new offset is copied", || read_commit(target, GROUP, ORDERS, 0), |offset| *offset == 9);
+    wait_for_output(target, 1, "schema get 2", 0, "long");
 }
 
 fn check_deletions_are_not_copied(source: &Cluster, target: &Cluster) {
@@ -134,7 +136,7 @@ fn check_planned_promotion(source: &Cluster, target: &Cluster) {
     begin_with(&target.client(), "billing", ORDERS, "paid here").commit_transaction(TIMEOUT).unwrap();
     wait_for_committed_orders(target, &["paid last", "plain", "paid here"]);
     let registered = register_when_ready(target, "refunds-value", "int");
-    assert!(registered.contains("schema 2 "), "{registered}");
+    assert!(registered.contains("schema 3 "), "{registered}");
 
     run_mirror(target, "delete", "--yes").ok();
     append(target, REFUNDS, "second");
