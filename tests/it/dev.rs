@@ -14,6 +14,7 @@ use tempfile::TempDir;
 use crate::apply::read_example;
 use crate::clients::tools::run;
 use crate::harness::{self, ProcessLog};
+use crate::health::json_at;
 use crate::process::{DOHLE, Log, http_text, poll_until, send_signal, with_timeout};
 
 /// Variables that are meant for another cluster. `dohle server` would refuse to start, or wait for that cluster.
@@ -191,6 +192,30 @@ fn three_nodes_keep_their_data_directory_and_start_again_on_other_ports() {
     send_signal(second.process.id(), Signal::INT);
     second.expect_exit(0);
     assert_eq!(fs::read_dir(data.path()).unwrap().count(), 3);
+}
+
+#[test]
+fn a_tiered_cluster_keeps_its_store_when_it_starts_again_without_the_flag() {
+    let data = TempDir::new().unwrap();
+    let common = ["--port", "0", "-o", "json", "--stop-on-eof", "--data-dir", data.path().to_str().unwrap()];
+    let query = |addresses: &Value, command: &str| json_at(addresses["admin"].as_str().unwrap(), command);
+
+    let mut first = Dev::start(&[&common[..], &["--tiered"]].concat());
+    let addresses = first.wait_for_addresses();
+    run_admin(&addresses, "topic create clicks -p 1 -c remote.storage.enable=true -c dohle.remote.roll.ms=100", "");
+    run_admin(&addresses, "topic produce clicks", "tea\n");
+    let is_uploaded = |topic: &Value| topic["partitions"][0]["remote_end_offset"] == 1;
+    poll_until("the record is uploaded", || query(&addresses, "topic describe clicks"), is_uploaded);
+    drop(first.process.stdin.take());
+    first.expect_exit(0);
+
+    let mut second = Dev::start(&common);
+    let addresses = second.wait_for_addresses();
+    let is_intact =
+        |report: &Value| report["partitions"] == 1 && report["problems"].as_array().is_some_and(Vec::is_empty);
+    poll_until("the store has the record", || query(&addresses, "remote check --data"), is_intact);
+    drop(second.process.stdin.take());
+    second.expect_exit(0);
 }
 
 #[test]

@@ -159,6 +159,17 @@ fn keys_and_http_requests_fail_nodes_and_no_record_is_lost() {
     assert!(summary.contains("3 nodes, 4 failures, longest pause ") && summary.contains(" s, 0 of "), "{summary}");
 }
 
+#[test]
+fn the_nodes_of_a_tiered_lab_share_a_store() {
+    let lab = InteractiveLab::start_with("--tiered");
+    let count_readers = || {
+        let status: Value = serde_json::from_str(&lab.run(&["remote", "status", "-o", "json"])).unwrap_or_default();
+        status["brokers"].as_array().map(|brokers| brokers.iter().filter(|it| it["sees_marker"] == true).count())
+    };
+    poll_until("every node sees the marker", count_readers, |count| *count == Some(3));
+    lab.finish(|lab| lab.press("q"));
+}
+
 /// Returns whether every partition in a topic's JSON description has three in-sync replicas.
 fn is_fully_replicated(topic: &str) -> bool {
     let topic: Value = serde_json::from_str(topic).unwrap_or_default();
@@ -176,9 +187,13 @@ struct InteractiveLab {
 
 impl InteractiveLab {
     fn start() -> Self {
+        Self::start_with("")
+    }
+
+    fn start_with(flags: &str) -> Self {
         harness::acquire_lab_permit();
         let directory = TempDir::new().unwrap();
-        let line = format!("stty cols 80 rows 24; exec '{DOHLE}' lab --free-ports --rate 200");
+        let line = format!("stty cols 80 rows 24; exec '{DOHLE}' lab --free-ports --rate 200 {flags}");
         let mut command = Command::new("script");
         command.args(["--quiet", "--return", "--command", &line, "/dev/null"]).env("SHELL", "/bin/sh");
         command.env("TMPDIR", directory.path()).stdin(Stdio::piped());

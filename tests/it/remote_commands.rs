@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at, wait_for_output};
-use crate::process::{http_text, poll_until};
+use crate::process::{DOHLE, http_text, poll_until};
 use crate::security::commands::shell;
 
 /// Changes the last byte of every data object below `directory`.
@@ -81,4 +82,25 @@ fn the_commands_show_remote_records_and_find_their_damage() {
     wait_for_output(&cluster, 1, &format!("{switch_off} --dry-run"), 0, loss);
     wait_for_output(&cluster, 1, switch_off, 5, loss);
     wait_for_output(&cluster, 1, &format!("{switch_off} --yes"), 0, "set remote.storage.enable=false");
+}
+
+#[test]
+fn a_check_of_the_configuration_tries_a_directory_and_leaves_nothing_behind() {
+    let directory = TempDir::new().unwrap();
+    let store = directory.path().join("store");
+    let file = directory.path().join("server.properties");
+    fs::write(&file, format!("dohle.remote.url=file://{}\n", store.display())).unwrap();
+    let check = || {
+        let output = Command::new(DOHLE).args(["config", "check"]).arg(&file).output().unwrap();
+        (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    };
+
+    let (code, text) = check();
+    assert!(code == Some(1) && text.contains("does not exist; create or mount it"), "{text}");
+    assert!(!store.exists(), "a missing directory may be a mount point, so it must not be created");
+
+    fs::create_dir(&store).unwrap();
+    let (code, text) = check();
+    assert!(code == Some(0) && text.contains("written, read, listed and deleted"), "{text}");
+    assert_eq!(fs::read_dir(&store).unwrap().count(), 0);
 }

@@ -14,7 +14,7 @@ use crate::clients::failover::next_record;
 use crate::clients::findings::run;
 use crate::clients::mirroring::topics::trim;
 use crate::cluster::Cluster;
-use crate::health::dohle;
+use crate::health::{dohle, json_at, wait_for_sample};
 use crate::process::poll_until;
 
 /// An object that a test has damaged, with its original contents.
@@ -55,6 +55,17 @@ impl Damage {
     }
 }
 
+/// The store must be away, and a closed segment must wait for its upload.
+fn check_outage_is_reported(cluster: &Cluster) {
+    let describe = || json_at(cluster.admin(1), "topic describe jobs")["partitions"][0].clone();
+    poll_until("the wait is described", describe, |partition| partition["pending_ms"].as_u64() > Some(0));
+    let has_finding = |(_, text): &(Option<i32>, String)| text.contains("[remote_store_failing]");
+    poll_until("the outage is a finding", || dohle(cluster, 1, "status"), has_finding);
+    for name in ["upload_lag_bytes", "upload_lag_seconds", "request_errors_total"] {
+        wait_for_sample(cluster, &format!("dohle_remote_{name}{{"), |value| value > 0.0);
+    }
+}
+
 /// No remote record may have been read yet, because the cache would then serve it.
 fn check_outage(cluster: &Cluster, store: &Store, topic: &mut Topic) {
     store.take_away();
@@ -71,6 +82,7 @@ fn check_outage(cluster: &Cluster, store: &Store, topic: &mut Topic) {
     wait_for_status(cluster, "the uploads are blocked", |status| {
         status["topics"][0]["blocked_by"].as_str().is_some_and(|reason| !reason.is_empty())
     });
+    check_outage_is_reported(cluster);
     assert!(next_record(&consumer, Duration::from_millis(500)).is_none(), "the consumer should wait at offset 0");
     assert_eq!(topic.look_up(EARLIEST_LOCAL), local_start);
 

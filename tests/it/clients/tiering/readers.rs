@@ -47,6 +47,10 @@ fn check_commands(cluster: &Cluster, topic: &Topic) {
     assert_prints(cluster, "topic consume jobs", 0..topic.end());
     assert_prints(cluster, "topic consume jobs --offset 15 --until 35", 15..35);
 
+    // The console's page of records starts in these two ways, with the same call. The first batch is 600 minutes old.
+    assert_prints(cluster, "topic consume jobs --offset -25", 15..topic.end());
+    assert_prints(cluster, "topic consume jobs --since 585m", 10..topic.end());
+
     let describe = || json_at(cluster.admin(1), "topic describe jobs")["partitions"][0].clone();
     let partition = poll_until("the offsets are described", describe, |partition| partition["end_offset"] == 40);
     assert_eq!(partition["start_offset"], 0, "{partition}");

@@ -19,7 +19,7 @@ use crate::clients::mirroring::topics::topic_id;
 use crate::clients::reassignments::reassign;
 use crate::clients::tools::files;
 use crate::cluster::Cluster;
-use crate::health::wait_for_failure_tolerance;
+use crate::health::{json_at, wait_for_failure_tolerance};
 use crate::kafka_api::admin::wait_until_settled;
 use crate::kafka_api::{WireClient, create, topic_on};
 use crate::process::{eventually, poll_until};
@@ -96,6 +96,13 @@ fn check_follower_fetch(cluster: &Cluster, topic: &Topic) {
     wait_for_tail_only(cluster, 2, topic);
     assert_eq!(fetch_from(2, 0).0, ErrorCode::NotLeaderOrFollower);
     assert_consumes(&topic.consume_from(cluster.client().set("client.rack", "rack-2"), 0), 0..topic.end());
+}
+
+/// A rebalance, a drain and a new replication factor all get the sizes of their moves in the same way.
+fn check_plan_counts_only_the_tail(cluster: &Cluster, topic: &Topic) {
+    let tail_bytes = topic.batches.last().unwrap().len();
+    let plan = || json_at(cluster.admin(1), "topic set-replication-factor jobs 3 --dry-run");
+    poll_until("the plan copies only the tail", plan, |plan| plan["bytes"] == tail_bytes);
 }
 
 /// Returns the largest leader epoch up to `leader_epoch`, and the offset at which it ends.
@@ -183,6 +190,7 @@ fn replicas_copy_only_the_local_tail_and_can_lead_with_it() {
     topic.wait_until_tiered();
 
     check_follower_fetch(&cluster, &topic);
+    check_plan_counts_only_the_tail(&cluster, &topic);
     check_new_and_rebuilt_replicas(&mut cluster, &mut topic);
     check_leader_change_without_store(&cluster, &store, &mut topic);
     check_node_local_path(&mut cluster, &store, &wrong_store, &mut topic);
