@@ -124,8 +124,11 @@ impl Site {
     }
 
     fn report_stray(&mut self, topic: TopicId) {
+        self.report_stray_with_starts(topic, BTreeMap::new());
+    }
+
+    fn report_stray_with_starts(&mut self, topic: TopicId, starts: BTreeMap<PartitionIndex, Offset>) {
         let partitions = BTreeMap::from([(FIRST, LogEnd { epoch: LeaderEpoch(0), offset: Offset(60) })]);
-        let starts = BTreeMap::new();
         let stray = StrayTopic { name: topic.to_string(), bytes: 1, partitions, starts, has_unknown_start: false };
         let strays = Arc::new(BTreeMap::from([(topic, stray)]));
         let node = NodeId(1);
@@ -434,6 +437,25 @@ fn an_adopted_stray_looks_for_its_objects_and_a_purged_one_loses_them() {
     site.report_stray(purged);
     site.apply(&Command::PurgeStrays { topic: purged });
     assert_eq!(site.purged(), [purged]);
+}
+
+#[test]
+fn a_stray_that_may_have_remote_records_is_not_adopted_without_a_decision_about_them() {
+    let topic = TopicId(text_id("adopted"));
+    for (name, settings, expected) in [
+        ("orders", vec![], Err(RejectionCode::PolicyViolation)),
+        ("orders", vec![ENABLE], Ok(Some(RemoteLog::UNKNOWN))),
+        ("orders", vec![DISABLE[0]], Ok(None)),
+        ("orders", vec![COMPACT], Ok(None)),
+        ("__consumer_offsets", vec![], Ok(None)),
+    ] {
+        let mut site = Site::new();
+        site.report_stray_with_starts(topic, BTreeMap::from([(FIRST, Offset(50))]));
+        let configs = to_owned(&settings);
+        let adoption = AdoptStrays { topic, name: Some(name.to_owned()), configs, allow_deleted_records: true };
+        let result = site.run(&Command::AdoptStrays(adoption));
+        assert_eq!(result.map(|_| site.log(topic)), expected, "{name} with {settings:?}");
+    }
 }
 
 #[test]

@@ -2,8 +2,10 @@
 
 use std::fs;
 
+use bytes::Bytes;
 use dohle::base::ids::Offset;
 use dohle::metadata::Image;
+use dohle::record::Batch;
 use tempfile::TempDir;
 
 use super::node::{NAME, Node, PARTITION, Setup, TOPIC, image_of, lead_and_append, leaderless, topic_records};
@@ -43,6 +45,21 @@ impl Migration {
         }
         fs::write(copy.join("partition.metadata"), format!("version: 0\ntopic_id: {TOPIC}")).unwrap();
         fs::write(copy.join("leader-epoch-checkpoint"), format!("0\n1\n0 {start}\n")).unwrap();
+    }
+
+    /// Makes the copy's only segment begin at `base`, as if Kafka had deleted an earlier one.
+    fn remove_records_before(&self, base: i64) {
+        let copy = self.root.path().join(format!("a/{NAME}-0"));
+        let mut batches = Bytes::from(fs::read(copy.join("00000000000000000000.log")).unwrap());
+        for _ in 0..base {
+            Batch::split_from(&mut batches).unwrap();
+        }
+        for file in fs::read_dir(&copy).unwrap().map(Result::unwrap) {
+            if file.file_name().to_string_lossy().starts_with("00000000000000000000.") {
+                fs::remove_file(file.path()).unwrap();
+            }
+        }
+        fs::write(copy.join(format!("{base:020}.log")), batches).unwrap();
     }
 
     fn copy_checkpoint(&self, start: i64) {
@@ -152,4 +169,21 @@ fn a_second_copy_from_kafka_is_noticed_after_a_start_that_writes_no_checkpoint()
     migration.copy_checkpoint(3);
     drop(Setup::new(migration.root.path(), &["a"]).open(&dohle::host::world()).unwrap());
     assert_eq!([migration.report(), migration.report()], [None, Some(3)]);
+}
+
+#[test]
+fn a_log_whose_first_records_are_in_kafkas_tiered_storage_has_no_confirmed_start() {
+    // Retention moves Kafka's start offset to the first segment, but local retention leaves it where it was.
+    for (start, has_checkpoint, expected) in
+        [(3, false, Some(3)), (3, true, Some(3)), (1, true, None), (0, false, None)]
+    {
+        let migration = Migration::new();
+        migration.copy_partition(start);
+        migration.remove_records_before(3);
+        if has_checkpoint {
+            migration.copy_checkpoint(start);
+        }
+        assert_eq!([migration.report(), migration.report()], [expected; 2], "Kafka starts at {start}");
+        assert_eq!(migration.adopt(), Offset(3), "Kafka starts at {start}");
+    }
 }
