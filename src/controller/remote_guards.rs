@@ -83,8 +83,7 @@ pub(super) fn check_switches(
 }
 
 fn check_enabling(image: &Image, topic: TopicId, name: &str, policy: Option<&str>) -> Result<(), Rejection> {
-    // `_schemas` becomes internal and compacted as soon as one broker starts the schema registry.
-    let reason = if INTERNAL_TOPICS.contains(&name) || name == SCHEMAS.name {
+    let reason = if is_internal(name) {
         format!("Remote log storage is not supported for the internal topic {name}.")
     } else if image.remote_brokers().next().is_none() {
         "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage. \
@@ -146,7 +145,12 @@ fn may_compact(image: &Image, policy: Option<&str>) -> bool {
     policy.map_or_else(|| defaults.any(has_compact), has_compact)
 }
 
-fn has_compact(policy: &str) -> bool {
+pub(super) fn is_internal(name: &str) -> bool {
+    // `_schemas` becomes internal and compacted as soon as one broker starts the schema registry.
+    INTERNAL_TOPICS.contains(&name) || name == SCHEMAS.name
+}
+
+pub(super) fn has_compact(policy: &str) -> bool {
     has_item(policy, "compact")
 }
 

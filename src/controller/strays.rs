@@ -13,7 +13,7 @@ use super::configs::to_topic_setting;
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, elections, remote, remote_guards, topics};
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
-use crate::metadata::configs::ConfigScope;
+use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_STORAGE_ENABLE};
 use crate::metadata::nodes::{StrayTopic, Strays};
 use crate::metadata::partitions::{MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
 use crate::metadata::topics::Topic;
@@ -83,7 +83,11 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
             return Err(topic_exists(existing));
         }
         Some(_) => {}
-        None => create_topic(draft, request, request.name.as_ref().unwrap_or(&holders[0].1.name).clone())?,
+        None => {
+            let name = request.name.as_ref().unwrap_or(&holders[0].1.name).clone();
+            check_remote_records(image, request, &name, &holders)?;
+            create_topic(draft, request, name)?;
+        }
     }
     draft.record(MetadataRecord::PartitionsCreated { topic, first, partitions });
     remote::expect_lost_logs(draft, topic, first);
@@ -97,8 +101,33 @@ fn check_starts(holders: &[(NodeId, &StrayTopic)]) -> Result<(), Rejection> {
     Err(RejectionCode::PolicyViolation.because(format!(
         "node {node} does not know which records of topic {} were deleted: copy the stopped Kafka broker's \
          log-start-offset-checkpoint into the log directory that got its partitions and restart the node, or add \
-         --allow-deleted-records to let deleted records that are still in the segments become readable again",
+         --allow-deleted-records to let deleted records that are still in the segments become readable again. If the \
+         topic used Kafka's tiered storage, that flag gives up its remote records, which only a mirror can copy",
         stray.name
+    )))
+}
+
+/// Fails if the records before the logs may be in the store, unless the request sets tiering on or off.
+/// Without tiering, the topic would start at its local records, and consumers of the others would reset their offsets.
+fn check_remote_records(
+    image: &Image,
+    request: &AdoptStrays,
+    name: &str,
+    holders: &[(NodeId, &StrayTopic)],
+) -> Result<(), Rejection> {
+    let lacks_first_records = holders.iter().any(|(_, stray)| !stray.starts.is_empty());
+    let may_be_tiered = image.remote().store().is_some() && !remote_guards::is_internal(name);
+    let is_decided = request.configs.iter().any(|(key, value)| {
+        key == REMOTE_STORAGE_ENABLE || (key == CLEANUP_POLICY && remote_guards::has_compact(value))
+    });
+    if !lacks_first_records || !may_be_tiered || is_decided {
+        return Ok(());
+    }
+    Err(RejectionCode::PolicyViolation.because(format!(
+        "the logs of topic {} do not start at offset 0, so its earlier records may be in the remote store: add \
+         --config {REMOTE_STORAGE_ENABLE}=true if it was tiered, or --config {REMOTE_STORAGE_ENABLE}=false if not. \
+         If another cluster has uploaded them, only `dohle cluster restore` brings them back",
+        holders[0].1.name
     )))
 }
 

@@ -10,6 +10,9 @@
 //! A start offset is therefore believed only if both agree. They may differ by offsets that have no records, because
 //! a follower of a compacted log begins its first epoch at the first batch that it receives.
 //!
+//! With Kafka's tiered storage, the first epoch begins before the first segment. The records in between are not in the
+//! copy, so no start offset is confirmed.
+//!
 //! In a log that Dohle has created, the first epoch is enough, because a lost epoch file is rebuilt from all batches.
 
 use std::io;
@@ -85,7 +88,10 @@ fn confirm_start(disk: &dyn Disk, log: &Path, claimed: Offset) -> io::Result<Opt
     let (low, high) = match read_epochs(disk, log)? {
         Some(epochs) => {
             // Kafka drops an epoch that starts at the log end, so a log whose records are all deleted may have none.
-            let first_epoch = epochs.first().map_or(NO_RECORD, |entry| entry.start).max(first_base);
+            let first_epoch = epochs.first().map_or(NO_RECORD, |entry| entry.start);
+            if first_epoch < first_base {
+                return Ok(None);
+            }
             (start.min(first_epoch), start.max(first_epoch))
         }
         None => (first_base, NO_RECORD),
