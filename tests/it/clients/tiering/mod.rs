@@ -5,6 +5,7 @@
 //! - `replicas.rs`: followers, new and rebuilt replicas, leader changes, and a node with the wrong directory.
 //! - `faults.rs`: a store that is away or damaged, and a copy of the cluster's disks.
 //! - `restore.rs`: `dohle cluster restore`.
+//! - `transactions.rs`: a transaction that has lost its markers after some of its records were uploaded.
 //! - `store.rs`, `topic.rs`: the store's files, and a topic whose segments and records are known.
 //!
 //! The test with an S3 server is a Python program, which `.ci/nightly tiering` runs for longer.
@@ -16,6 +17,7 @@ mod replicas;
 mod restore;
 mod store;
 mod topic;
+mod transactions;
 
 use std::collections::BTreeSet;
 
