@@ -2,6 +2,7 @@
 //!
 //! It queries the coordinators and partition leaders with Kafka requests that are relayed as the caller (`relay.rs`).
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -198,7 +199,12 @@ async fn end_unknown(
 
     // A commit of only some partitions would expose a part of the transaction, and report that as a success. An ongoing
     // transaction is no such part, but the producer's next one.
-    let (hanging, rejections) = end_each(session, open, commit, true).await?;
+    let (mut hanging, rejections) = end_each(session, open.clone(), commit, true).await?;
+    if !commit && rejections.contains(&HangingCheck::ContradictsStore) {
+        // The store proves a commit only in the partitions that have uploaded, but that outcome binds the others too.
+        let (committable, _) = Box::pin(end_each(session, open, true, true)).await?;
+        hanging = exclude_committed(&hanging, &committable);
+    }
     if !rejections.is_empty() && (commit || hanging.is_empty()) {
         return Err(Status::failed_precondition(explain_rejections(producer, commit, &rejections)));
     }
@@ -262,6 +268,26 @@ fn explain_rejections(producer: ProducerId, is_commit: bool, rejections: &[Hangi
 
 /// The partitions in which a producer has a transaction open, each with the producer's state there.
 type OpenTransactions = Vec<(TopicPartition, ProducerState)>;
+
+/// Returns the `abortable` transactions, without those that may be a part of a committed one.
+///
+/// A transaction is known to be committed if only a commit can end it. Another may be a part of it if it has the same
+/// producer epoch, unless only an abort can end that one.
+fn exclude_committed(
+    abortable: &[(TopicPartition, ProducerState)],
+    committable: &[(TopicPartition, ProducerState)],
+) -> OpenTransactions {
+    let allows_abort: BTreeSet<&TopicPartition> = abortable.iter().map(|(partition, _)| partition).collect();
+    let allows_commit: BTreeSet<&TopicPartition> = committable.iter().map(|(partition, _)| partition).collect();
+    let committed = committable.iter().filter(|(partition, _)| !allows_abort.contains(partition));
+    let committed_epochs: BTreeSet<i32> = committed.map(|(_, state)| state.producer_epoch).collect();
+
+    let mut remaining = abortable.to_vec();
+    remaining.retain(|(partition, state)| {
+        !allows_commit.contains(partition) || !committed_epochs.contains(&state.producer_epoch)
+    });
+    remaining
+}
 
 /// Ends those of the open transactions that hang, and returns them with the reason of each rejection. Each leader makes
 /// that check itself, because only it can do so atomically with the marker.
@@ -403,6 +429,18 @@ mod tests {
         assert!(!text.contains("coordinator"), "{text}");
         let text = explain_rejections(ProducerId(7), true, &[HangingCheck::Refused]);
         assert!(text.ends_with("its coordinator rules out a commit"), "{text}");
+    }
+
+    #[test]
+    fn an_abort_leaves_out_what_may_belong_to_a_committed_transaction() {
+        let open = |index: i32, producer_epoch: i32| {
+            let partition = TopicPartition::new(&Text::from_static("orders"), PartitionIndex(index));
+            (partition, ProducerState { producer_epoch, ..Default::default() })
+        };
+        let [committed, same_epoch, other_epoch, aborted] = [open(0, 5), open(1, 5), open(2, 6), open(3, 5)];
+        let abortable = [same_epoch.clone(), other_epoch.clone(), aborted];
+        let remaining = exclude_committed(&abortable, &[committed, same_epoch, other_epoch]);
+        assert_eq!(Vec::from_iter(remaining.iter().map(|(partition, _)| partition.index.0)), [2, 3]);
     }
 
     #[test]
