@@ -25,6 +25,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 /// The further time that a claim may take. In a foreign directory, it checks the objects of every partition.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(600);
 
+const CLAIM_WARNING: &str = "a claim confirms that no other copy of this cluster is needed, whether it runs or is \
+    stopped. If this cluster is a clone, its original can lose its remote records";
+
 #[derive(Subcommand)]
 pub(crate) enum RemoteCommand {
     /// Show the remote store, each broker's access to it, and the sizes and upload lag of the tiered topics
@@ -53,10 +56,13 @@ Examples:
         #[arg(long)]
         data: bool,
     },
-    /// Make this cluster the sole owner of its directory in the store, after a conflict with a copy of the cluster
+    /// Make this cluster the sole owner of its directory in the store, and let it delete inherited objects
     #[command(after_help = "\
 First stop every other cluster that was started from a copy of this one's disks. This cluster will delete the objects
 that only those clusters use.
+
+After all brokers have rebooted or moved at once, a cluster cannot prove that it is not a clone, and keeps the objects
+that it has inherited. Run this command to confirm that no other copy of the cluster needs them.
 
 Examples:
   dohle remote claim --dry-run
@@ -90,8 +96,7 @@ pub(super) async fn run(
         }
         RemoteCommand::Claim { accept_loss, dry_run, yes } => {
             let validate_only = dry_run.is_set();
-            let warning = "any other cluster that uses this directory in the store can lose its remote records";
-            console.confirm_always(warning, yes || validate_only)?;
+            console.confirm_always(CLAIM_WARNING, yes || validate_only)?;
             let request = ClaimRemoteRequest { validate_only, accept_loss };
             let claimed = admin.call_slow(CLAIM_TIMEOUT, client.claim(request)).await?;
             Ok(render(&claimed, output, |claimed| {
@@ -151,6 +156,10 @@ fn format_status(status: &RemoteStatus) -> String {
     info.push(["url".into(), or_unknown(status.url.as_deref().map(printable))]);
     info.push(["directory".into(), or_none(&status.directory)]);
     info.push(["ownership".into(), or_none(&status.ownership)]);
+    if status.keeps_inherited {
+        let unused = status.kept_bytes.map_or_else(String::new, |bytes| format!(" ({} unused)", format_size(bytes)));
+        info.push(["inherited".into(), format!("kept until `dohle remote claim`{unused}")]);
+    }
     info.push(["keeper".into(), id_or_none(status.keeper)]);
     info.push(["backup".into(), describe_age(status.backup_age_ms)]);
     info.push(["group offsets".into(), describe_age(status.offsets_age_ms)]);
@@ -283,6 +292,13 @@ mod tests {
         let brokers = ["1 yes 5min ago: denied", "2 no -", "3 ? -", "4 no the node has no dohle.remote.url"];
         assert_has_lines(&text, &brokers);
         assert_has_lines(&text, &["clicks ? 2.0KiB ? - -", "note: node 2 has another URL: file:///b"]);
+    }
+
+    #[test]
+    fn the_status_shows_inherited_objects_only_while_they_are_kept() {
+        assert!(!format_status(&RemoteStatus::default()).contains("inherited"));
+        let status = RemoteStatus { keeps_inherited: true, kept_bytes: Some(2_048), ..RemoteStatus::default() };
+        assert_has_lines(&format_status(&status), &["inherited kept until `dohle remote claim` (2.0KiB unused)"]);
     }
 
     #[test]

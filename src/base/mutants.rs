@@ -172,10 +172,12 @@ pub enum Mutant {
     NewerObjectsSwept,
     /// Planted bug: a fetch that the store fails gets OFFSET_OUT_OF_RANGE (T5).
     StoreFailureOutOfRange,
+    /// Planted bug: a cluster that may be a clone deletes the objects that it has inherited (T9).
+    InheritedObjectsSwept,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 81] = [
+    pub const ALL: [Self; 82] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -257,6 +259,7 @@ impl Mutant {
         Self::RemoteEndIgnored,
         Self::NewerObjectsSwept,
         Self::StoreFailureOutOfRange,
+        Self::InheritedObjectsSwept,
     ];
 
     /// Returns whether this mutant is enabled.

@@ -98,20 +98,18 @@ pub(super) fn register(draft: &mut Draft<'_>, request: &Register) -> Result<Brok
     }
     if let Some(before) = &before {
         replace_incarnation(draft, before);
-        if registration.is_copy_of(&before.registration) {
-            remote_store::note_copied_node(draft, *node);
-        }
     }
     let index = BrokerEpoch(draft.env.index.0 as i64);
     let epoch = before.as_ref().map_or(index, |before| index.max(BrokerEpoch(before.epoch.0 + 1)));
     let replaces_removed_node =
-        before.is_some_and(|it| it.awaits_readmission && !it.registration.shares_disk_with(&registration));
+        before.as_ref().is_some_and(|it| it.awaits_readmission && !it.registration.shares_disk_with(&registration));
     let at = draft.env.now;
     let registration = Box::new(registration);
     draft.record(MetadataRecord::NodeRegistered { node: *node, epoch, at, registration });
     if replaces_removed_node {
         draft.record(MetadataRecord::NodeReadmission { node: *node, is_awaited: false });
     }
+    remote_store::note_registration(draft, *node, before.as_ref().map(|before| &before.registration));
     Ok(epoch)
 }
 

@@ -1,6 +1,16 @@
 //! Handles the commands that change the cluster's directory in the store: its name, its claims and its readers.
 //!
-//! The rules for claims (T8) are methods of [`RemoteStore`]. This file adds what depends on the rest of the metadata.
+//! The rules for claims (T8) are methods of [`RemoteStore`]. This file adds what depends on the rest of the metadata,
+//! above all the proof of *continuity*, which shows that the cluster is not a clone of itself:
+//!
+//! - The brokers that run when the directory is created, or when an operator claims it, are *known*.
+//! - A broker remains known if it restarts in the same place. After any other restart, it is not known.
+//! - While a known broker runs, all running brokers become known. This is checked at each registration and each claim.
+//! - If a claim finds no known broker running, the cluster has *inherited* all objects, and the running brokers become
+//!   the only known ones. A later clone of this cluster therefore inherits what this one uploads.
+//!
+//! A process deletes objects only after a claim that was made since its registration, so the decision always comes
+//! first. Whether a broker counts as running depends on a timeout, but a broker of the original never does in a clone.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,7 +19,7 @@ use super::draft::Draft;
 use super::{Rejection, RejectionCode};
 use crate::base::ids::{NodeId, TopicId};
 use crate::metadata::MetadataRecord;
-use crate::metadata::nodes::{BootKind, Node};
+use crate::metadata::nodes::{Node, Registration};
 use crate::metadata::remote::{Claim, Ownership, RemoteRecord, RemoteStore};
 
 /// Maximum length of the name of the cluster's directory, which is a cluster id and a token.
@@ -23,17 +33,29 @@ pub(super) fn create(draft: &mut Draft<'_>, node: NodeId, directory: &str, token
         return Err(RejectionCode::InvalidRequest.because("the name of the directory in the store is invalid"));
     }
     if draft.image().remote().store().is_none() && has_url(draft, node) {
-        let store = RemoteStore::created(node, directory, token, draft.env.index);
+        let known_brokers = find_running(draft, node);
+        let store = RemoteStore { known_brokers, ..RemoteStore::created(node, directory, token, draft.env.index) };
         draft.record(MetadataRecord::Remote(RemoteRecord::StoreSet(Arc::new(store))));
     }
     Ok(())
 }
 
 pub(super) fn renew_claim(draft: &mut Draft<'_>, node: NodeId, previous: Claim, token: u64) {
-    let index = draft.env.index;
-    if has_url(draft, node) {
-        change_store(draft, |store| store.renewed(node, previous, token, index));
+    if !has_url(draft, node) {
+        return;
     }
+    let index = draft.env.index;
+    let running = find_running(draft, node);
+    let nodes = draft.image().nodes().clone();
+    change_store(draft, |store| {
+        let mut next = store.renewed(node, previous, token, index)?;
+        next.known_brokers.retain(|known| nodes.get(*known).is_some());
+        if !next.pass_on_proof(&running) {
+            next.inherited_before = Some(next.claim);
+            next.known_brokers = running;
+        }
+        Some(next)
+    });
 }
 
 pub(super) fn report_claim(draft: &mut Draft<'_>, claim: Claim, ownership: Ownership, newest: u64) {
@@ -49,36 +71,39 @@ pub(super) fn report_reader(draft: &mut Draft<'_>, node: NodeId, claim: Claim, i
 pub(super) fn take(draft: &mut Draft<'_>, node: NodeId, number: u64, token: u64) {
     let index = draft.env.index;
     if has_url(draft, node) {
-        change_store(draft, |store| store.taken(node, number, token, index));
+        let known_brokers = find_running(draft, node);
+        change_store(draft, |store| Some(RemoteStore { known_brokers, ..store.taken(node, number, token, index)? }));
     }
 }
 
-/// Gives up the directory if the whole cluster may be a copy, because `node` has started from a copy of its files. The
-/// claims alone would let a copy win while the original is stopped.
-pub(super) fn note_copied_node(draft: &mut Draft<'_>, node: NodeId) {
-    let Some(store) = draft.image().remote().store() else { return };
-
-    // A copy of a cluster has no process that is older than its last claim. With one, only this node has moved.
-    let is_original = |other: &Node| {
-        let has_kept_running = other.epoch.0 <= store.claim.index.0 as i64;
-        other.id != node && (draft.env.is_connected)(other) && (has_kept_running || has_passed_check(draft, other))
-    };
-    if !draft.image().nodes().iter().any(is_original) {
-        change_store(draft, |store| Some(store.surrendered()));
-    }
-}
-
-/// Returns whether a node's own registration would have shown a copy. That of a new or wiped broker would not. This
-/// lets brokers move one after the other without waiting for claims, which stop while the store is down.
-fn has_passed_check(draft: &Draft<'_>, node: &Node) -> bool {
+/// Decides whether the process that has just registered as `node` is known. This cannot wait for the next claim,
+/// because all brokers may reboot in turn before it, for example while the store is down.
+pub(super) fn note_registration(draft: &mut Draft<'_>, node: NodeId, earlier: Option<&Registration>) {
     let image = draft.image();
-    let is_replica = |topic: TopicId, index| {
-        let partition = image.topics().get(topic).and_then(|topic| topic.partition(index));
-        partition.is_some_and(|partition| partition.replicas.contains(&node.id))
-    };
-    node.registration.directory_created_at.is_some()
-        && node.registration.boot != BootKind::Outdated
-        && image.remote().logs().any(|(topic, index, log)| log.segments.is_some() && is_replica(topic, index))
+    let Some(registered) = image.nodes().get(node).filter(|_| image.remote().store().is_some()) else { return };
+    let has_stayed = earlier.is_some_and(|earlier| registered.registration.is_in_place_of(earlier));
+    let is_copy = earlier.is_some_and(|earlier| registered.registration.is_copy_of(earlier));
+    let running = find_running(draft, node);
+    change_store(draft, |store| {
+        let mut next = store.clone();
+        if !has_stayed {
+            next.known_brokers.remove(&node);
+        }
+        let has_proof = next.pass_on_proof(&running);
+
+        // No reboot explains copied files. Such a cluster does not compete, so the original's uploads never stop.
+        if is_copy && !has_proof {
+            next = next.surrendered();
+        }
+        (next != *store).then_some(next)
+    });
+}
+
+/// Returns the brokers whose registered processes have acted in this cluster: the sender of the command, and those that
+/// have a session. A clone also has the registrations of the original's processes, but no contact with them.
+fn find_running(draft: &Draft<'_>, sender: NodeId) -> BTreeSet<NodeId> {
+    let is_running = |node: &&Node| node.id == sender || (draft.env.is_connected)(node);
+    draft.image().nodes().iter().filter(is_running).map(|node| node.id).collect()
 }
 
 pub(super) fn forget_topics(draft: &mut Draft<'_>, topics: &[TopicId]) {

@@ -16,7 +16,7 @@ use tracing::info;
 
 use crate::base::clock::WallMillis;
 use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
-use crate::base::ids::Uuid;
+use crate::base::ids::{DirectoryPlace, Uuid};
 
 /// The file in which Linux exposes the id of the current boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
@@ -118,6 +118,11 @@ impl Disk for SystemDisk {
         let millis = created.duration_since(UNIX_EPOCH).ok()?.as_millis();
         // Some file systems report 0 instead of no time.
         i64::try_from(millis).ok().filter(|millis| *millis > 0).map(WallMillis)
+    }
+
+    fn locate(&self, dir: &Path) -> Option<DirectoryPlace> {
+        let metadata = fs::metadata(dir).ok()?;
+        Some(DirectoryPlace { boot: self.boot_id().ok()?.0, device: metadata.dev(), inode: metadata.ino() })
     }
 
     fn max_open_files(&self) -> Option<usize> {

@@ -135,18 +135,26 @@ pub struct RemoteStore {
     pub ownership: Ownership,
     /// The brokers that can read the directory, because they have seen its marker since they last registered.
     pub readers: BTreeSet<NodeId>,
+    /// The brokers whose registered processes are known to belong to this cluster. A clone has the same set, so only a
+    /// member that is running proves anything.
+    pub known_brokers: BTreeSet<NodeId>,
+    /// The last claim for which no known broker was running, unless an operator has claimed the directory since. This
+    /// cluster may be a clone, so it keeps every object that it has not written since that claim (T9).
+    pub inherited_before: Option<Claim>,
 }
 
 impl RemoteStore {
     pub(super) fn digest(&self) -> Digest {
-        let flags = (self.ownership as u32) << 2
+        let flags = (self.ownership as u32) << 3
+            | u32::from(self.inherited_before.is_some()) << 2
             | u32::from(self.previous_claim.is_some()) << 1
             | u32::from(self.is_claim_verified);
         let digest = Digest::new(DigestKind::RemoteStore).bytes(self.directory.as_bytes());
         let digest = digest.pair(self.keeper.0 as u32, flags).word(self.verified_index.0);
-        let claims = std::iter::once(self.claim).chain(self.previous_claim);
+        let claims = std::iter::once(self.claim).chain(self.previous_claim).chain(self.inherited_before);
         let digest = claims.fold(digest, |digest, it| digest.word(it.number).word(it.token).word(it.index.0));
-        self.readers.iter().fold(digest, |digest, node| digest.word(node.0 as u64))
+        let digest = digest.word(self.readers.len() as u64);
+        self.readers.iter().chain(&self.known_brokers).fold(digest, |digest, node| digest.word(node.0 as u64))
     }
 }
 

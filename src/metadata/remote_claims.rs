@@ -6,12 +6,28 @@
 
 use std::collections::BTreeSet;
 
-use super::remote::{Claim, Ownership, RemoteStore};
+use super::remote::{Claim, Ownership, RemoteStore, UploadId};
 use crate::base::ids::{MetadataIndex, NodeId};
 
 /// The highest number that the metadata takes from the store. A forged claim could otherwise use up all numbers, even
 /// after an operator has deleted it.
 const MAX_REPORTED_NUMBER: u64 = u64::MAX / 2;
+
+/// The bits of an upload's nonce that repeat those of a claim's token. The others remain random.
+const TOKEN_BITS: u64 = 0xffff_ffff;
+
+impl Claim {
+    /// Returns a nonce that shows that its upload began after this claim, in the cluster that made the claim.
+    pub(crate) fn mark_nonce(self, random: u64) -> u64 {
+        (random & !TOKEN_BITS) | (self.token & TOKEN_BITS)
+    }
+
+    /// Returns whether an upload has such a nonce. Its index alone would not show that, because the original may have
+    /// run on after it was cloned, and have reached higher indexes than the clone.
+    pub(crate) fn has_marked(self, id: UploadId) -> bool {
+        id.index >= self.index && id.nonce == self.mark_nonce(id.nonce)
+    }
+}
 
 impl RemoteStore {
     /// Records a directory in which `node` has already written the marker, and claim 1 with this token.
@@ -25,6 +41,8 @@ impl RemoteStore {
             verified_index: MetadataIndex(0),
             ownership: Ownership::Sole,
             readers: BTreeSet::new(),
+            known_brokers: BTreeSet::new(),
+            inherited_before: None,
         }
     }
 
@@ -71,6 +89,7 @@ impl RemoteStore {
             keeper: node,
             is_claim_verified: false,
             readers: BTreeSet::new(),
+            inherited_before: None,
             ..self.clone()
         })
     }
@@ -78,6 +97,15 @@ impl RemoteStore {
     /// Leaves the directory to the cluster of which this one may be a copy, until an operator claims it.
     pub(crate) fn surrendered(&self) -> Self {
         Self { ownership: Ownership::Foreign, is_claim_verified: true, ..self.clone() }
+    }
+
+    /// Passes the proof of continuity on to all `running` brokers if one of them has it, and returns whether one has.
+    pub(crate) fn pass_on_proof(&mut self, running: &BTreeSet<NodeId>) -> bool {
+        let has_proof = !self.known_brokers.is_disjoint(running);
+        if has_proof {
+            self.known_brokers.extend(running);
+        }
+        has_proof
     }
 
     /// Records whether `node` saw the directory while `claim` was the current one. Returns `None` if nothing changes.

@@ -57,6 +57,8 @@ fn encode_store(store: &RemoteStore) -> proto::RemoteStore {
         verified_index: store.verified_index.0,
         ownership: encode_ownership(store.ownership),
         readers: store.readers.iter().map(|node| node.0).collect(),
+        known_brokers: store.known_brokers.iter().map(|node| node.0).collect(),
+        inherited_before: store.inherited_before.map(encode_claim),
     }
 }
 
@@ -70,6 +72,8 @@ fn decode_store(it: proto::RemoteStore) -> Result<RemoteStore, MalformedRecord> 
         verified_index: MetadataIndex(it.verified_index),
         ownership: decode_ownership(it.ownership)?,
         readers: it.readers.into_iter().map(NodeId).collect(),
+        known_brokers: it.known_brokers.into_iter().map(NodeId).collect(),
+        inherited_before: it.inherited_before.map(decode_claim),
     })
 }
 

@@ -51,12 +51,16 @@
 //!   higher one was forked from the cluster that uses the store, or has lost metadata. It stops uploading and deleting,
 //!   and leaves a *conflict notice*, on which the other cluster stops deleting. `dohle remote claim` ends either state.
 //!   `verified_index` is the index of the claim before the last verified one, so that the loser has had a whole round
-//!   to leave its notice. A cluster that starts from copied files or from recovered metadata acts as if it had lost.
+//!   to leave its notice. A claim proves *continuity* if a broker is running that is known to belong to the cluster: it
+//!   has run together with another such broker, and has since restarted only in the same place, if at all. A cluster
+//!   that starts from copied files without such a broker, or from recovered metadata, acts as if it had lost.
 //! - **T9.** Only the keeper deletes objects, with an image from before `verified_index`. It deletes only those that no
 //!   later version can name and that the newest backup does not name: those of an older `UploadId` than the
 //!   `RemoteLog`'s that are not in its segment list, and those of a topic whose purge the metadata records. It looks at
 //!   the claims again between listing objects and deleting them. No clock is involved. Unknown objects are only
-//!   reported.
+//!   reported. After a claim without continuity, the cluster may be a clone. Until `dohle remote claim`, it then
+//!   deletes only its backups from that claim on, and the uploads whose nonces repeat a part of that claim's token. All
+//!   other objects are *inherited*, and a purged topic that has any stays in the metadata.
 //!
 //! Start reading at `segment_list.rs`, then `summary.rs`, `writer.rs` and `bucket.rs`.
 

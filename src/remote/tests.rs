@@ -49,6 +49,8 @@ fn store_state() -> RemoteStore {
         verified_index: MetadataIndex(40),
         ownership: Ownership::Sole,
         readers: BTreeSet::new(),
+        known_brokers: BTreeSet::new(),
+        inherited_before: None,
     }
 }
 

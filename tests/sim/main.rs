@@ -14,7 +14,7 @@
 //!     cargo sim --queues …             Add share groups, fetches from followers and moves between disks
 //!     cargo sim --security …           Simulate locked clusters; even seeds lock an open one
 //!     cargo sim --mirror …             Simulate a mirror between two clusters; even seeds force its promotion
-//!     cargo sim --tiered …             Simulate tiered storage; of every 12 seeds, 9 are scripted and 3 are mixed
+//!     cargo sim --tiered …             Simulate tiered storage; of every 14 seeds, 11 are scripted and 3 are mixed
 //!     cargo sim --quorum …             Simulate only the metadata quorum
 //!     cargo sim --bootstrap …          Simulate cluster bootstrap, one scenario per seed
 //!     cargo sim --accidents …          Simulate lost majorities, restores, power loss and slow hardware

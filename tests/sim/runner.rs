@@ -618,6 +618,7 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::OpenTransactionUploaded
         | Mutant::RemoteEndIgnored
         | Mutant::NewerObjectsSwept
+        | Mutant::InheritedObjectsSwept
         | Mutant::StoreFailureOutOfRange => Suite::Tiered,
         Mutant::RemountUnnoticed
         | Mutant::OldestCopyChosen

@@ -100,6 +100,7 @@ findings! {
     // Tiered storage.
     RemoteStoreForeign "remote_store_foreign" Critical,
     RemoteStoreContested "remote_store_contested" Warning,
+    RemoteObjectsKept "remote_objects_kept" Warning,
     RemoteStoreFailing "remote_store_failing" Warning,
     RemoteMarkerMissing "remote_marker_missing" Warning,
     RemoteObjectDamaged "remote_object_damaged" Critical,

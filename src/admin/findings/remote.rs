@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::{Finding, Resource, with_free_text};
 use super::ids::Id;
-use super::phrases::{count, format_period, list_nodes};
+use super::phrases::{count, format_period, format_size, list_nodes};
 use super::state::ClusterState;
 use crate::base::ids::{NodeId, TopicId};
 use crate::grpc::controller::{DamagedRemoteObject, DelayedPartitions, RemoteReport};
@@ -46,6 +46,7 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
     let is_explained = |node: NodeId| state.focus.is_none() && (is_foreign || explained.contains(&node));
     findings.extend(causes);
     findings.extend(store.and_then(find_conflict));
+    findings.extend(store.and_then(|store| find_kept_objects(state, store)));
     findings.extend(find_damage(state));
     findings.extend(find_waits(state));
     findings.extend(find_delayed_uploads(state, &is_explained));
@@ -72,6 +73,22 @@ fn find_conflict(store: &RemoteStore) -> Option<Finding> {
     };
     let finding = Finding::new(id, Resource::Cluster, sentence.to_owned());
     Some(finding.with_evidence("directory", &store.directory).with_command(STATUS).with_hint(hint))
+}
+
+/// Reports inherited objects only once unused records are among them, because until then a claim would gain nothing.
+fn find_kept_objects(state: &ClusterState, store: &RemoteStore) -> Option<Finding> {
+    let kept_bytes = state.remote_report_of(store.keeper)?.kept_bytes;
+    if kept_bytes == 0 || store.inherited_before.is_none() || store.ownership != Ownership::Sole {
+        return None;
+    }
+    let sentence = format!(
+        "The remote store keeps {} of unused records. All brokers have rebooted or moved at once, so this cluster may \
+         be a clone whose original still needs them.",
+        format_size(kept_bytes)
+    );
+    let hint = "if this cluster is not a clone, or its original is no longer needed, run `dohle remote claim`. See \
+                docs/tiered-storage.md";
+    Some(Finding::new(Id::RemoteObjectsKept, Resource::Cluster, sentence).with_command(STATUS).with_hint(hint))
 }
 
 fn find_failures(state: &ClusterState) -> Option<Finding> {

@@ -92,6 +92,7 @@ fn describe_remote(services: &NodeServices) -> Option<RemoteReport> {
         offsets_held_back_by: status.backup.held_back_by.as_deref().map(shorten_error),
         backup_error: status.backup_error.map(to_text),
         sweep_error: status.sweep_error.map(to_text),
+        kept_bytes: status.kept_bytes,
         ..RemoteReport::default()
     })
 }

@@ -155,6 +155,14 @@ fn keeper(state: &mut ClusterState) -> &mut RemoteReport {
     use_store(state, Ownership::Sole)
 }
 
+/// Like `keeper`, for a cluster that could not prove its continuity.
+fn keeper_of_clone(state: &mut ClusterState) -> &mut RemoteReport {
+    let mut store = RemoteStore::created(NodeId(3), "directory", 1, MetadataIndex(1));
+    store.inherited_before = Some(store.claim);
+    apply(state, &MetadataRecord::Remote(RemoteRecord::StoreSet(Arc::new(store))));
+    report(state, 3).remote.get_or_insert_default()
+}
+
 fn delayed(minutes: u64, reason: Option<&str>) -> Vec<DelayedPartitions> {
     let reason = reason.map(str::to_owned);
     vec![DelayedPartitions { topic: "orders".into(), partitions: 1, example: 2, delay_ms: minutes * MINUTE_MS, reason }]
@@ -389,6 +397,10 @@ const REMOTE_CASES: &[(Fault, &[Id], &str)] = &[
     (|it| keeper(it).sees_marker = true, &[], ""),
     (|it| use_store(it, Ownership::Contested).sees_marker = true, &[Id::RemoteStoreContested], "remote status"),
     (|it| use_store(it, Ownership::Foreign).misses_marker = true, &[Id::RemoteStoreForeign], "remote status"),
+    (|it| keeper_of_clone(it).kept_bytes = 0, &[], ""),
+    (|it| keeper_of_clone(it).kept_bytes = 1, &[Id::RemoteObjectsKept], "remote status"),
+    // The report is from before an operator's claim.
+    (|it| keeper(it).kept_bytes = 1, &[], ""),
     (|it| keeper(it).misses_marker = true, &[Id::RemoteMarkerMissing], "remote status"),
     (
         // None of the nodes has registered with the URL.

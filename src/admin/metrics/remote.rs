@@ -93,6 +93,11 @@ fn write_keeper(status: &KeeperStatus, now: WallMillis, out: &mut Exposition) {
         .value(u8::from(status.sees_marker));
     out.counter("dohle_remote_deleted_objects_total", "Unused objects that this broker has deleted as the keeper.")
         .value(status.deleted_objects);
+    out.gauge(
+        "dohle_remote_kept_bytes",
+        "Size of the unused records that the keeper keeps because they are inherited.",
+    )
+    .value(status.kept_bytes);
     if let Some(time) = status.backup.written_at {
         out.gauge(
             "dohle_remote_backup_age_seconds",

@@ -53,6 +53,7 @@ fn describe(state: &ClusterState, logs: &[TopicLogs]) -> RemoteStatus {
         .map(|node| describe_broker(node.id, node.registration.has_remote_store, state.remote_report_of(node.id)))
         .collect();
     let obstacles = list_obstacles(state);
+    let keeps_inherited = store.is_some_and(|store| store.inherited_before.is_some());
     RemoteStatus {
         url: brokers.iter().find_map(|broker| broker.url.clone()),
         directory: store.map(|store| store.directory.to_string()),
@@ -63,6 +64,8 @@ fn describe(state: &ClusterState, logs: &[TopicLogs]) -> RemoteStatus {
         offsets_held_back_by: keeper.and_then(|report| report.offsets_held_back_by.clone()),
         backup_error: keeper.and_then(|report| report.backup_error.clone()),
         sweep_error: keeper.and_then(|report| report.sweep_error.clone()),
+        keeps_inherited,
+        kept_bytes: keeper.filter(|_| keeps_inherited).map(|report| report.kept_bytes),
         brokers,
         topics: logs.iter().map(|topic| describe_topic(&state.image, topic, &obstacles)).collect(),
     }

@@ -41,9 +41,11 @@ impl JobContext {
         if log.and_then(|log| log.version) == self.job.version { Ok(image) } else { Err(JobError::Outdated) }
     }
 
-    /// Returns the id for an attempt that begins now (T1).
+    /// Returns the id for an attempt that begins now (T1). The keeper can distinguish it from inherited ones (T9).
     pub fn new_id(&self, image: &Image) -> UploadId {
-        UploadId { index: image.applied(), nonce: self.broker.world().entropy.next_u64() }
+        let random = self.broker.world().entropy.next_u64();
+        let inherited_before = image.remote().store().and_then(|store| store.inherited_before);
+        UploadId { index: image.applied(), nonce: inherited_before.map_or(random, |claim| claim.mark_nonce(random)) }
     }
 }
 

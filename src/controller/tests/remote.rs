@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use super::world::{World, registration, text_id};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{IncarnationId, LeaderEpoch, LogEnd, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{
+    DirectoryPlace, IncarnationId, LeaderEpoch, LogEnd, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId,
+};
 use crate::controller::codec::{decode_command, encode_command};
 use crate::controller::{
     AdoptStrays, AlterConfigs, Command, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, DeleteTopics,
@@ -46,12 +48,41 @@ impl Site {
     }
 
     fn start_from(&mut self, node: i32, directory_created_at: Option<WallMillis>) {
+        self.start_with(node, |registration| registration.directory_created_at = directory_created_at);
+    }
+
+    /// Starts a new process of a broker, whose registration differs by `change` from that of its first one.
+    fn start_with(&mut self, node: i32, change: impl FnOnce(&mut Registration)) {
         let previous = self.world.image.nodes().get(NodeId(node)).map(|it| it.epoch);
-        let incarnation = IncarnationId(text_id(&format!("run-{}", self.world.index)));
-        self.world.join(
-            Registration { incarnation, has_remote_store: true, directory_created_at, ..registration(node) },
-            previous,
-        );
+        let mut registration = Registration {
+            incarnation: IncarnationId(text_id(&format!("run-{}", self.world.index))),
+            has_remote_store: true,
+            directory_created_at: Some(WallMillis(1)),
+            place: place("first", node as u64, 9),
+            ..registration(node)
+        };
+        change(&mut registration);
+        self.world.join(registration, previous);
+        self.world.disconnected.retain(|other| *other != NodeId(node));
+    }
+
+    /// Starts a broker with the same bytes and creation time, after a reboot or on another machine.
+    fn reboot(&mut self, node: i32, boot: &str) {
+        self.start_with(node, |registration| registration.place = place(boot, node as u64, 9));
+    }
+
+    /// Ends all sessions. The registrations stay in the metadata, and are not even fenced, as in a new clone.
+    fn stop_all(&mut self) {
+        self.world.disconnected = self.world.image.nodes().iter().map(|node| node.id).collect();
+    }
+
+    /// Lets a broker finish the current round and begin the next. Returns whether that claim has proved continuity.
+    fn renew(&mut self, node: i32) -> bool {
+        let previous = self.store().claim;
+        self.world.run_ok(Command::ReportRemoteClaim { claim: previous, ownership: Ownership::Sole, newest: 0 });
+        self.apply(&Command::RenewRemoteClaim { node: NodeId(node), previous, token: previous.token + 1 });
+        let store = self.store();
+        store.inherited_before != Some(store.claim)
     }
 
     /// Runs a command as if a broker had sent it, and returns whether it has changed anything. Checks that both kinds
@@ -173,6 +204,10 @@ fn to_owned(settings: &[(&str, &str)]) -> Vec<(String, String)> {
     settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
+fn place(boot: &str, device: u64, inode: u64) -> Option<DirectoryPlace> {
+    Some(DirectoryPlace { boot: text_id(boot), device, inode })
+}
+
 fn create_store(node: i32, directory: &str) -> Command {
     Command::CreateRemoteStore { node: NodeId(node), directory: directory.to_owned(), token: 7 }
 }
@@ -290,6 +325,78 @@ fn brokers_can_move_one_after_the_other_between_two_claims() {
         site.start_from(node, Some(WallMillis(2)));
         assert_eq!(site.store().ownership, Ownership::Sole, "node {node} has moved");
     }
+}
+
+#[test]
+fn only_a_restart_in_the_same_place_proves_continuity() {
+    type Change = fn(&mut Registration);
+    let cases: [(&str, Change, bool); 7] = [
+        ("the same place", |_| {}, true),
+        ("another boot", |it| it.place = place("second", 1, 9), false),
+        ("another device", |it| it.place = place("first", 5, 9), false),
+        ("another inode", |it| it.place = place("first", 1, 5), false),
+        ("an unknown place", |it| it.place = None, false),
+        ("no creation time", |it| it.directory_created_at = None, false),
+        ("an emptied directory", |it| it.directories[0].0 = text_id("new"), false),
+    ];
+    for (case, change, has_proof) in cases {
+        let mut site = Site::new();
+        site.stop_all();
+        site.world.fence(1);
+        site.start_with(1, change);
+
+        // Node 2 is still registered and unfenced, but its process belongs to the original.
+        assert_eq!((site.renew(1), site.store().ownership), (has_proof, Ownership::Sole), "{case}");
+    }
+}
+
+#[test]
+fn the_proof_passes_on_without_a_claim() {
+    let mut site = Site::new();
+    site.reboot(1, "second");
+    site.reboot(2, "second");
+
+    // A new broker outlives both of them.
+    site.start(3);
+    site.world.fence(1);
+    site.world.fence(2);
+    assert!(site.renew(3));
+
+    // One broker that has stayed in its place is enough, even if it starts last and stops before the claim.
+    site.stop_all();
+    site.reboot(1, "third");
+    site.start(3);
+    site.world.fence(3);
+    assert!(site.renew(1));
+    assert_eq!(site.store().inherited_before, None);
+}
+
+#[test]
+fn a_clone_keeps_what_it_has_inherited_until_an_operator_claims() {
+    let mut site = Site::new();
+    site.stop_all();
+    site.reboot(1, "clone");
+    site.start(3);
+    assert!(!site.renew(3));
+    let first = site.store().inherited_before;
+
+    // Neither further rounds nor restarts move the point, or end the state.
+    site.stop_all();
+    site.reboot(1, "clone");
+    assert!(site.renew(1) && site.renew(1));
+    assert_eq!(site.store().inherited_before, first);
+
+    // A clone of the clone inherits that one's uploads too. The place of the original's node 2 no longer counts.
+    site.stop_all();
+    site.start(2);
+    assert!(!site.renew(2));
+
+    // An operator's claim also counts if it comes before the first round after a reboot.
+    site.stop_all();
+    site.reboot(1, "later");
+    site.apply(&Command::TakeRemoteStore { node: NodeId(1), number: 100, token: 9 });
+    assert!(site.renew(1));
+    assert_eq!(site.store().inherited_before, None);
 }
 
 #[test]

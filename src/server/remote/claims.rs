@@ -16,8 +16,9 @@
 //! that has just started.
 //!
 //! A copy that runs while the original is stopped would win. So a cluster does not compete if it has started from
-//! copied files (`controller/remote_store.rs`) or from recovered metadata. A clone of whole volumes cannot be detected:
-//! it has the same bytes as the original on other machines, just like a cluster that Kubernetes has rescheduled.
+//! copied files or from recovered metadata. A clone of whole volumes does win, because it looks just like a cluster
+//! after a power outage. Neither can prove its continuity (`controller/remote_store.rs`), so both keep the objects that
+//! they have inherited.
 //!
 //! An operator's claim starts a new *generation* of numbers, which cancels the conflict notices of earlier ones.
 

@@ -10,6 +10,7 @@ use tracing::{debug, error, info, warn};
 
 use super::backup::{BackupStatus, Backups};
 use super::claims::Role;
+use super::kept::KeptObjects;
 use super::round::{Proposal, Schedule, Sight, run_round, submit};
 use super::sweep::{Backlog, Planner, Sweep};
 use crate::base::clock::WallMillis;
@@ -51,6 +52,8 @@ pub struct KeeperStatus {
     pub backup: BackupStatus,
     /// The objects that this broker has deleted since it started, apart from old claims.
     pub deleted_objects: u64,
+    /// The size of the unused records that this broker, as the keeper, has kept because they are inherited.
+    pub kept_bytes: u64,
 }
 
 /// A shared handle to this broker's part in keeping the cluster's directory.
@@ -130,6 +133,7 @@ impl RemoteService {
     async fn run_rounds(&self, bucket: &Bucket, schedule: &mut Schedule) {
         let broker = &self.0.broker;
         let mut ownership = Ownership::Sole;
+        let mut inherited_before = None;
         let mut published = None;
         loop {
             let sight = Box::pin(run_round(broker, bucket, Some(&mut *schedule))).await;
@@ -146,6 +150,10 @@ impl RemoteService {
             if let Some(store) = image.remote().store() {
                 if std::mem::replace(&mut ownership, store.ownership) != store.ownership {
                     log_ownership(store.ownership, &store.directory);
+                }
+                let earlier = std::mem::replace(&mut inherited_before, store.inherited_before);
+                if inherited_before.is_some() && inherited_before != earlier {
+                    log_inheritance(&store.directory);
                 }
                 // A claim from before the restart does not count, because a copy of the cluster has it too.
                 let role = schedule.observe(broker.node(), &image, store);
@@ -215,14 +223,16 @@ impl RemoteService {
     async fn sweep_garbage(&self, bucket: &Bucket) {
         let mut sweepable = self.0.sweepable.subscribe();
         let mut planner = Planner::default();
+        let mut kept = KeptObjects::default();
         while sweepable.changed().await.is_ok() {
             let target = sweepable.borrow_and_update().clone();
-            let error = Box::pin(self.sweep_once(bucket, &mut planner, target)).await.err();
+            let error = Box::pin(self.sweep_once(bucket, &mut planner, &mut kept, target)).await.err();
             let mut status = self.0.status.lock();
             if let (None, Some(error)) = (&status.sweep_error, &error) {
                 warn!(event = "remote.sweep_failed", %error, "failed to delete unused objects");
             }
             status.sweep_error = error;
+            status.kept_bytes = kept.record_bytes();
         }
     }
 
@@ -231,6 +241,7 @@ impl RemoteService {
         &self,
         bucket: &Bucket,
         planner: &mut Planner,
+        kept: &mut KeptObjects,
         target: Option<(MetadataIndex, Remote)>,
     ) -> Result<(), HintedError> {
         let broker = &self.0.broker;
@@ -242,8 +253,10 @@ impl RemoteService {
         }
         let Some((index, remote)) = target else {
             *planner = Planner::default();
+            *kept = KeptObjects::default();
             return sweep.error.map_or(Ok(()), |error| Err(error.into()));
         };
+        kept.begin(&sweep, planner);
         let jobs = planner.plan(remote.logs());
         let complete = sweep.run(&jobs).await;
         planner.finish(&complete);
@@ -255,7 +268,7 @@ impl RemoteService {
         for chunk in purged.chunks(FORGOTTEN_PER_COMMAND) {
             let mut topics = Vec::new();
             for topic in chunk {
-                if sweep.purge(*topic, index).await {
+                if kept.purge(&mut sweep, *topic, index).await {
                     topics.push(*topic);
                 }
             }
@@ -267,11 +280,21 @@ impl RemoteService {
             }
         }
 
+        kept.finish(&mut sweep);
         let objects = sweep.deleted_objects;
         debug!(event = "remote.swept", partitions = complete.len(), objects, "deleted unused objects");
         self.0.status.lock().deleted_objects += objects;
         sweep.error.map_or(forgotten, |error| Err(error.into()))
     }
+}
+
+fn log_inheritance(directory: &str) {
+    warn!(
+        event = "remote.objects_inherited",
+        directory,
+        "all brokers rebooted or moved at once, so this cluster may be a clone, and keeps the older objects in the \
+         store. If no other copy of this cluster is needed, run `dohle remote claim`"
+    );
 }
 
 fn log_ownership(ownership: Ownership, directory: &str) {

@@ -13,6 +13,7 @@ mod backup;
 mod check;
 mod claims;
 mod keeper;
+mod kept;
 mod restore;
 mod round;
 #[cfg(test)]

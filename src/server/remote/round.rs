@@ -183,8 +183,9 @@ async fn plan_take(broker: &Broker, accepts_loss: bool) -> Result<PlannedTake, H
     Ok(PlannedTake { bucket, number, has_marker: owner.has_marker })
 }
 
-/// Makes this cluster the sole owner of its directory, on an operator's word that no other cluster needs it (T8). It
-/// also replaces a marker or claims that were deleted. It may be repeated after any failure.
+/// Makes this cluster the sole owner of its directory, on an operator's word that no other cluster needs it (T8). The
+/// cluster then deletes unused objects even if it has inherited them. The function also replaces a marker or claims
+/// that were deleted. It may be repeated after any failure.
 pub async fn take_store(broker: &Broker, accepts_loss: bool) -> Result<(), HintedError> {
     let PlannedTake { bucket, number, has_marker } = plan_take(broker, accepts_loss).await?;
     if !has_marker {

@@ -6,14 +6,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::check::{check_partition, find_unknown};
+use super::kept::KeptObjects;
 use super::sweep::{Backlog, Planner, Sweep};
 use super::take_checks::check_take;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::object_store::tests::MemoryStore;
+use crate::base::sync::Mutex;
 use crate::log::EpochStart;
 use crate::metadata::partitions::Partition;
-use crate::metadata::remote::{Ownership, Remote, RemoteLog, RemoteRecord, RemoteSegments, RemoteStore, UploadId};
+use crate::metadata::remote::{
+    Claim, Ownership, Remote, RemoteLog, RemoteRecord, RemoteSegments, RemoteStore, UploadId,
+};
 use crate::metadata::{Image, MetadataRecord};
 use crate::record::BatchBuilder;
 use crate::remote::{
@@ -201,6 +205,93 @@ async fn purged_topics_and_old_backups_are_deleted() {
     // A directory that is not mounted looks empty, but the topic's objects are still in the store.
     fixture.store.objects().clear();
     assert!(!sweep.purge(other.0, MetadataIndex(31)).await);
+}
+
+/// The claim at which the cluster of `cloned_store` found no proof of continuity.
+const UNPROVEN: Claim = Claim { number: 9, token: 0xc10e, index: MetadataIndex(35) };
+
+fn cloned_store() -> RemoteStore {
+    RemoteStore { inherited_before: Some(UNPROVEN), ..owned_store() }
+}
+
+/// Returns the id of an attempt that the cluster of `cloned_store` has made itself.
+fn own_id(index: u64) -> UploadId {
+    UploadId { index: MetadataIndex(index), nonce: UNPROVEN.mark_nonce(u64::MAX) }
+}
+
+#[tokio::test]
+async fn a_clone_deletes_only_its_own_objects() {
+    let fixture = Fixture::new();
+    fixture.upload(KEY).await;
+    // The original ran on after it was cloned, so this upload has a higher index than the clone's claim.
+    fixture.put(&object_key(KEY, id(40), ObjectKind::List));
+    let inherited = fixture.keys("topics/");
+    fixture.put(&object_key(KEY, own_id(36), ObjectKind::Data(0)));
+
+    let removed = RemoteLog { version: Some(own_id(50)), is_removed: true, ..RemoteLog::default() };
+    assert_eq!(fixture.sweep(&[removed], Some(cloned_store())).await, (1, None));
+    assert_eq!(fixture.keys("topics/"), inherited);
+
+    let backups = [7, 8, 9, 10, 11].map(|number| format!("backups/{number:020}-{number:020}-{number:016x}"));
+    for key in &backups {
+        fixture.put(key);
+    }
+    let latest = || Some(cloned_store());
+    Sweep::new(&fixture.bucket, &latest).delete_old_backups().await;
+    assert_eq!(Vec::from_iter(fixture.keys("backups/")), [0, 1, 3, 4].map(|index| backups[index].as_str()));
+}
+
+#[tokio::test]
+async fn a_pass_that_began_before_the_decision_deletes_nothing() {
+    let fixture = Fixture::new();
+    fixture.upload(KEY).await;
+    let before = fixture.keys("topics/");
+    let store = Mutex::new(None);
+    let latest = || store.lock().clone();
+    let mut sweep = Sweep::new(&fixture.bucket, &latest);
+
+    *store.lock() = Some(cloned_store());
+    assert!(!sweep.purge(TOPIC, MetadataIndex(50)).await);
+    assert_eq!(fixture.keys("topics/"), before);
+}
+
+#[tokio::test]
+async fn kept_objects_are_listed_once_and_deleted_after_a_claim() {
+    let fixture = Fixture::new();
+    let purged = TopicId(Uuid([8; 16]));
+    let log = fixture.upload(KEY).await;
+    fixture.upload((purged, PartitionIndex(0))).await;
+    let inherited = fixture.keys("topics/");
+    let young = TopicId(Uuid([9; 16]));
+    for topic in [purged, young] {
+        fixture.put(&object_key((topic, PartitionIndex(0)), own_id(36), ObjectKind::Data(0)));
+    }
+
+    // A pass returns whether the topic may be forgotten, whether a request has failed, and the size of what is kept.
+    let mut planner = Planner::default();
+    let mut kept = KeptObjects::default();
+    let mut pass = async |store: RemoteStore, topic: TopicId| {
+        let latest = move || Some(store.clone());
+        let mut sweep = Sweep::new(&fixture.bucket, &latest);
+        kept.begin(&sweep, &mut planner);
+        let jobs = planner.plan(std::iter::once((KEY.0, KEY.1, log)));
+        let complete = sweep.run(&jobs).await;
+        planner.finish(&complete);
+        let is_gone = kept.purge(&mut sweep, topic, MetadataIndex(50)).await;
+        kept.finish(&mut sweep);
+        (is_gone, sweep.error.is_some(), kept.record_bytes())
+    };
+
+    assert!(pass(cloned_store(), young).await.0);
+    let (is_gone, has_failed, bytes) = pass(cloned_store(), purged).await;
+    assert!(!is_gone && !has_failed && bytes > 0);
+    assert_eq!(fixture.keys("topics/"), inherited);
+
+    fixture.store.set_down(true);
+    assert_eq!(pass(cloned_store(), purged).await, (false, false, bytes));
+    fixture.store.set_down(false);
+    assert_eq!(pass(owned_store(), purged).await, (true, false, 0));
+    assert_eq!(fixture.keys("topics/"), live_keys());
 }
 
 #[test]

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures_util::future::join_all;
 
-use super::backup::files::{self, BACKUPS_PREFIX};
+use super::backup::files::{self, BACKUPS_PREFIX, BackupFile};
 use super::claims::{holds_directory, may_delete};
 use crate::base::ids::{MetadataIndex, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
-use crate::metadata::remote::{Checksum, Ownership, Remote, RemoteLog, RemoteStore, UploadId};
+use crate::metadata::remote::{Checksum, Claim, Ownership, Remote, RemoteLog, RemoteStore, UploadId};
 use crate::remote::{Bucket, ObjectKind, OwnerObjects, PartitionKey, RemoteError, RemoteObject, topic_prefix};
 
 /// How many partitions are listed at once. Their listings are all that a sweep holds in memory, apart from one batch.
@@ -131,13 +131,26 @@ pub(super) struct Sweep<'a> {
     /// Whether the pass has ended early, because the store is down or this node may no longer delete.
     is_stopped: bool,
     pub deleted_objects: u64,
+    /// The claim before which all objects are inherited, and so are kept. The pass ends early if it changes.
+    pub inherited_before: Option<Claim>,
+    /// The partitions in which the pass has kept inherited garbage, each with the size of the records in it.
+    pub kept: BTreeMap<PartitionKey, u64>,
     /// The first failure. A later pass repeats the work that failed.
     pub error: Option<RemoteError>,
 }
 
 impl<'a> Sweep<'a> {
     pub fn new(bucket: &'a Bucket, latest: &'a (dyn Fn() -> Option<RemoteStore> + Sync)) -> Self {
-        Self { bucket, latest, is_stopped: false, deleted_objects: 0, error: None }
+        let inherited_before = latest().and_then(|store| store.inherited_before);
+        Self {
+            bucket,
+            latest,
+            is_stopped: false,
+            deleted_objects: 0,
+            inherited_before,
+            kept: BTreeMap::new(),
+            error: None,
+        }
     }
 
     /// Returns the jobs that are complete. A partition that fails does not hold up the others.
@@ -157,8 +170,8 @@ impl<'a> Sweep<'a> {
             let failures = results.iter().filter(|result| matches!(result, Err(RemoteError::Unavailable(_)))).count();
             self.is_stopped = failures == CONCURRENT_PARTITIONS;
             for (job, result) in chunk.iter().zip(results) {
-                if let Some(keys) = self.note(result) {
-                    garbage.extend(keys);
+                if let Some(objects) = self.note(result) {
+                    garbage.extend(self.keep_inherited(job.key, objects));
                     listed.push(*job);
                 }
             }
@@ -177,7 +190,25 @@ impl<'a> Sweep<'a> {
         complete
     }
 
-    /// Deletes the objects of a topic that was purged at or before the index `purged`. Returns whether all are gone.
+    /// Notes the inherited objects among a partition's garbage, and returns the keys of the others.
+    fn keep_inherited(&mut self, partition: PartitionKey, garbage: Vec<RemoteObject>) -> Vec<String> {
+        let inherited_before = self.inherited_before.filter(|_| !Mutant::InheritedObjectsSwept.is_enabled());
+        let mut keys = Vec::new();
+        for object in garbage {
+            match inherited_before.zip(object.name) {
+                Some((claim, (id, kind))) if !claim.has_marked(id) => {
+                    let record_bytes = if matches!(kind, ObjectKind::Data(_)) { object.size } else { 0 };
+                    let kept = self.kept.entry(partition).or_default();
+                    *kept = kept.saturating_add(record_bytes);
+                }
+                _ => keys.push(object.key),
+            }
+        }
+        keys
+    }
+
+    /// Deletes the objects of a topic that was purged at or before the index `purged`. Returns whether all are gone,
+    /// apart from inherited ones.
     pub async fn purge(&mut self, topic: TopicId, purged: MetadataIndex) -> bool {
         if self.is_stopped {
             return false;
@@ -202,6 +233,10 @@ impl<'a> Sweep<'a> {
         let listing = files::list(self.bucket, BACKUPS_PREFIX).await;
         let Some(mut backups) = self.note(listing) else { return };
         backups.truncate(backups.len().saturating_sub(KEPT_BACKUPS));
+        if let Some(claim) = self.inherited_before {
+            let first_own = BackupFile::name_prefix(claim.number, MetadataIndex(0));
+            backups.retain(|backup| backup.name >= first_own);
+        }
         let old: Vec<String> = backups.iter().map(|backup| backup.key(BACKUPS_PREFIX)).collect();
         if !old.is_empty() {
             self.delete(&old, holds_directory).await;
@@ -237,7 +272,7 @@ impl<'a> Sweep<'a> {
             let listing = self.bucket.read_owner().await;
             let Some(owner) = self.note(listing) else { return false };
             let Some(store) = (self.latest)() else { return false };
-            if rule(&store, &owner) {
+            if rule(&store, &owner) && store.inherited_before == self.inherited_before {
                 return true;
             }
         }
@@ -255,8 +290,8 @@ impl<'a> Sweep<'a> {
     }
 }
 
-/// Returns the keys of a partition's garbage. It fails if the segment list is damaged, so that older lists remain.
-async fn find_garbage(bucket: &Bucket, job: Job) -> Result<Vec<String>, RemoteError> {
+/// Returns a partition's garbage. It fails if the segment list is damaged, so that older lists remain.
+async fn find_garbage(bucket: &Bucket, job: Job) -> Result<Vec<RemoteObject>, RemoteError> {
     let mut segments = BTreeSet::new();
     if let Some(checksum) = job.list {
         let list = bucket.read_list(job.key, job.version, checksum).await?;
@@ -264,5 +299,5 @@ async fn find_garbage(bucket: &Bucket, job: Job) -> Result<Vec<String>, RemoteEr
     }
     let objects = bucket.list_partition(job.key).await?;
     let garbage = objects.into_iter().filter(|object| is_garbage(object, job.version, &segments));
-    Ok(garbage.map(|object| object.key).collect())
+    Ok(garbage.collect())
 }

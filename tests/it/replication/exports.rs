@@ -94,6 +94,8 @@ impl Leader {
             verified_index: MetadataIndex(0),
             ownership: Ownership::Sole,
             readers: BTreeSet::new(),
+            known_brokers: BTreeSet::new(),
+            inherited_before: None,
         };
         let image = with_records(&Image::default(), &[MetadataRecord::Remote(RemoteRecord::StoreSet(Arc::new(state)))]);
         let (_, images) = watch::channel(Arc::new(image));

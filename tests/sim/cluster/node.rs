@@ -284,7 +284,7 @@ async fn run_node(cluster: &Cluster, index: usize, world: &World, stop: &Notify)
         reason = node.failed() => Err(reason.to_string()),
         () = submit_admin_ops(&broker, receiver) => unreachable!("the admin operation loop never returns"),
         () = security::accompany(cluster, index, world, &node) => unreachable!("the security task never returns"),
-        () = tiering::claim_after_recovery(cluster, host, &broker) => unreachable!("the operator never returns"),
+        () = tiering::claim_when_needed(cluster, host, &broker) => unreachable!("the operator never returns"),
         () = stop.notified() => {
             // Keep the handle for the checks, because the node still appends and responds while it hands over
             // leadership.

@@ -118,17 +118,22 @@ pub async fn wait_until_configured(cluster: &Cluster) {
     }
 }
 
-/// Runs `dohle remote claim` on a node whenever a recovery of the metadata has made that necessary. Never returns.
-pub async fn claim_after_recovery(cluster: &Cluster, host: &NodeHost, broker: &Broker) {
+/// Runs `dohle remote claim` on a node whenever a recovery of the metadata, or a reboot of all machines, has made that
+/// necessary. Never returns.
+pub async fn claim_when_needed(cluster: &Cluster, host: &NodeHost, broker: &Broker) {
     if !cluster.workload.is_tiered {
         return pending().await;
     }
     loop {
         // The nodes take turns, because a claim cancels one that is still in progress.
         sleep(Duration::from_millis(1_000 + 700 * host.index as u64)).await;
-        let is_disputed = broker.image().remote().store().is_some_and(|store| store.ownership != Ownership::Sole);
-        if is_disputed && cluster.replaced_metadata().is_some() {
-            let result = Box::pin(take_store(broker, true)).await;
+        let Some(store) = broker.image().remote().store().cloned() else { continue };
+        let is_recovered = store.ownership != Ownership::Sole && cluster.replaced_metadata().is_some();
+
+        // A cluster that keeps inherited objects works normally, so it meets the remaining faults in that state.
+        let has_inherited = store.ownership == Ownership::Sole && store.inherited_before.is_some();
+        if is_recovered || (has_inherited && cluster.phase() != Phase::Faults) {
+            let result = Box::pin(take_store(broker, is_recovered)).await;
             cluster.trace.with_source(host.name).event(format_args!("claimed the store: {result:?}"));
         }
     }

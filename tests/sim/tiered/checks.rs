@@ -35,6 +35,7 @@ const BACKUP_HEADER_BYTES: usize = 12;
 /// A recovery of the metadata makes the index jump by more than this.
 const RECOVERY_INDEX_JUMP: u64 = 100_000;
 
+#[derive(Clone)]
 pub struct StoreChecker {
     store: SimStore,
     /// The newest metadata that any node has been seen with.
@@ -45,7 +46,7 @@ pub struct StoreChecker {
     next_replica_check: Duration,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct ObservedRemoteLog {
     /// The current version and the time at which it was first seen, or `None` while the log awaits an adoption.
     version: Option<(UploadId, Duration)>,

@@ -1,10 +1,11 @@
 //! The suite of tiered storage, whose tiny segments reach the store and leave the disks within about a second.
 //!
-//! Of every twelve seeds, the first ones each run a scripted scenario (`scenarios.rs`), which consists of the steps in
-//! `steps.rs`. The others are runs of the mixed suite with tiered topics (`cluster/tiering.rs`). `checks.rs` watches
-//! the store in both, and the store is flaky unless a scenario changes that.
+//! Of every `CYCLE` seeds, the first ones each run a scripted scenario (`scenarios.rs`, `clones.rs`), which consists of
+//! the steps in `steps.rs`. The others are runs of the mixed suite with tiered topics (`cluster/tiering.rs`).
+//! `checks.rs` watches the store in both, and the store is flaky unless a scenario changes that.
 
 mod checks;
+mod clones;
 mod scenarios;
 mod steps;
 
@@ -27,7 +28,7 @@ pub use checks::{StoreChecker, reports_damage};
 
 type Scenario = fn(&mut TestCluster<'_>, &Storage) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 9] = [
+const SCENARIOS: [(&str, Scenario); 11] = [
     ("the store goes down", scenarios::store_goes_down),
     ("a stale replica is elected", scenarios::stale_replica_is_elected),
     ("a leader freezes during an upload", scenarios::leader_freezes_during_an_upload),
@@ -37,10 +38,12 @@ const SCENARIOS: [(&str, Scenario); 9] = [
     ("old metadata is restored", scenarios::old_metadata_is_restored),
     ("a copy of the cluster starts", scenarios::copy_of_the_cluster_starts),
     ("a lost cluster is restored from the store", scenarios::lost_cluster_is_restored),
+    ("a clone runs while the original is stopped", clones::clone_runs_alone),
+    ("a clone replaces the original", clones::clone_replaces_the_original),
 ];
 
 /// The number of seeds after which the scenarios repeat.
-pub const CYCLE: u64 = 12;
+pub const CYCLE: u64 = 14;
 
 pub const COVERAGE: Coverage = Coverage {
     min_per_run: &[("acknowledged", 10), ("remote segments", 2), ("remote reads", 1)],

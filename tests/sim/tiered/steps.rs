@@ -267,9 +267,13 @@ pub fn has_ownership(image: &Image, ownership: Ownership) -> bool {
 
 /// Runs `dohle remote claim --accept-loss`, because a failed upload can look like one of lost metadata.
 pub fn claim_store(cluster: &mut TestCluster<'_>) -> Outcome {
+    run_claim(cluster, true)
+}
+
+pub fn run_claim(cluster: &mut TestCluster<'_>, accepts_loss: bool) -> Outcome {
     let host = Arc::clone(&cluster.hosts.all[cluster.random_below(cluster.size)]);
-    run_on_node(cluster, &host, "claim the store", |broker: Broker| async move {
-        Box::pin(take_store(&broker, true)).await.map_err(|error| error.to_string())
+    run_on_node(cluster, &host, "claim the store", move |broker: Broker| async move {
+        Box::pin(take_store(&broker, accepts_loss)).await.map_err(|error| error.to_string())
     })?;
     cluster.wait_for("the cluster is the sole owner", |image| has_ownership(image, Ownership::Sole))
 }

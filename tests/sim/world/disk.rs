@@ -15,8 +15,9 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use dohle::base::clock::WallMillis;
 use dohle::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
-use dohle::base::ids::Uuid;
+use dohle::base::ids::{DirectoryPlace, Uuid};
 
 use super::rng::SharedRng;
 use super::trace::Trace;
@@ -199,6 +200,19 @@ impl SimDisk {
             let content = FileContent { current: current.clone(), synced: current.clone(), ..FileContent::default() };
             state.files.insert(*file, content);
         }
+    }
+
+    /// Exchanges the contents and the boot ids of two disks, as if each machine took the other's name.
+    #[allow(dead_code, reason = "the integration tests do not use this")]
+    pub fn swap_with(&self, other: &Self) {
+        let mut own = self.lock();
+        let mut other = other.lock();
+        std::mem::swap(&mut *own, &mut *other);
+
+        // The handles of all earlier processes must stay invalid.
+        let process = own.process.max(other.process) + 1;
+        own.process = process;
+        other.process = process;
     }
 
     /// Replaces the disk with an empty one.
@@ -551,6 +565,15 @@ impl Disk for SimDisk {
 
     fn boot_id(&self) -> io::Result<BootId> {
         Ok(BootId(Uuid(u128::from(self.lock_if_alive()?.boot).to_be_bytes())))
+    }
+
+    /// A copy of a simulated disk is a clone of its volume, so only the boot id differs.
+    fn created_at(&self, _dir: &Path) -> Option<WallMillis> {
+        Some(WallMillis(1))
+    }
+
+    fn locate(&self, _dir: &Path) -> Option<DirectoryPlace> {
+        Some(DirectoryPlace { boot: self.boot_id().ok()?.0, device: 1, inode: 1 })
     }
 }
 

@@ -90,6 +90,8 @@ impl Case {
             verified_index: MetadataIndex(5_000),
             ownership: Ownership::Sole,
             readers: REPLICAS.into(),
+            known_brokers: REPLICAS.into(),
+            inherited_before: None,
         };
         let end = local[local.len() - 1];
         Self {

@@ -4,12 +4,14 @@
 //! - `lifecycle.rs`: retention, DeleteRecords, switching tiering on and off, and deleting a topic.
 //! - `replicas.rs`: followers, new and rebuilt replicas, leader changes, and a node with the wrong directory.
 //! - `faults.rs`: a store that is away or damaged, and a copy of the cluster's disks.
+//! - `clones.rs`: a clone with the same bytes and creation time, which runs while the original is stopped.
 //! - `restore.rs`: `dohle cluster restore`.
 //! - `transactions.rs`: a transaction that has lost its markers after some of its records were uploaded.
 //! - `store.rs`, `topic.rs`: the store's files, and a topic whose segments and records are known.
 //!
 //! The test with an S3 server is a Python program, which `.ci/nightly tiering` runs for longer.
 
+mod clones;
 mod faults;
 mod lifecycle;
 mod readers;

@@ -1,0 +1,111 @@
+//! Tests of a clone that has the same bytes and the same creation time as its original, and runs while that is stopped.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::UNIX_EPOCH;
+
+use super::store::{Store, file_name};
+use super::topic::{JOBS, Topic};
+use super::{SETTINGS, wait_for_problems, wait_for_status};
+use crate::clients::findings::run;
+use crate::clients::mirroring::topics::trim;
+use crate::cluster::Cluster;
+use crate::health::dohle;
+use crate::process::poll_until;
+
+/// Creates two directories that a node cannot distinguish by their creation times, which it reads in milliseconds.
+fn create_twin_directories(first: &Path, second: &Path) {
+    let create = || {
+        drop(fs::remove_dir(first)); // only an earlier attempt has left them
+        drop(fs::remove_dir(second));
+        fs::create_dir(first).unwrap();
+        fs::create_dir(second).unwrap();
+        [first, second].map(read_creation_ms)
+    };
+    poll_until("two directories have the same creation time", create, |times| times[0] == times[1]);
+}
+
+fn read_creation_ms(path: &Path) -> Option<u128> {
+    let created = fs::metadata(path).unwrap().created().ok()?;
+    Some(created.duration_since(UNIX_EPOCH).ok()?.as_millis())
+}
+
+/// A stopped cluster with two remote segments, and its running clone.
+struct Twins {
+    original: Cluster,
+    clone: Cluster,
+    topic: Topic,
+    /// The backups and the topic's objects that the store had when the original stopped.
+    inherited: Vec<PathBuf>,
+}
+
+impl Twins {
+    fn start(store: &Store) -> Self {
+        let url = store.url_setting();
+        let settings = [&SETTINGS[..], &[url.as_str()]].concat();
+        let mut original = Cluster::new(1, &settings);
+        let mut clone = Cluster::new(1, &settings);
+        create_twin_directories(&original.data_directory(1), &clone.data_directory(1));
+        original.restart(1);
+        let topic = Topic::create_tiered(&original, 3);
+        store.wait_for_segments(2);
+        original.stop(1);
+
+        let mut inherited = store.list();
+        inherited.retain(|path| path.parent().is_some_and(|parent| file_name(parent) != "owner"));
+        let contents = original.data_directory(1).join(".");
+        assert!(Command::new("cp").arg("-a").arg(contents).arg(clone.data_directory(1)).status().unwrap().success());
+        clone.restart(1);
+        wait_for_status(&clone, "the clone owns the directory, but keeps what it has inherited", |status| {
+            status["ownership"] == "sole" && status["keeps_inherited"] == true
+        });
+        Self { original, clone, topic, inherited }
+    }
+}
+
+#[track_caller]
+fn claim(cluster: &Cluster, command: &str) {
+    poll_until("the claim succeeds", || dohle(cluster, 1, command), |(code, _)| *code == Some(0));
+}
+
+#[test]
+fn a_clone_that_runs_alone_cannot_damage_the_original() {
+    let store = Store::new();
+    let Twins { mut original, mut clone, topic, inherited } = Twins::start(&store);
+    let data = store.list_with("log");
+
+    // The clone uploads, frees its disk, and deletes its own objects.
+    let mut cloned_topic = topic.copy_in(&clone);
+    cloned_topic.append(1);
+    cloned_topic.wait_until_tiered();
+    run(&clone, 1, "topic delete jobs --purge --yes");
+    poll_until("only the original's records are left", || store.list_with("log"), |found| *found == data);
+    let has_finding = |(_, text): &(Option<i32>, String)| text.contains("[remote_objects_kept]");
+    poll_until("the kept records are a finding", || dohle(&clone, 1, "status"), has_finding);
+    clone.stop(1);
+    let lost: Vec<&PathBuf> = inherited.iter().filter(|path| !path.exists()).collect();
+    assert!(lost.is_empty(), "{lost:?}");
+
+    // The original has restarted in its place, so it needs only the directory back.
+    original.restart(1);
+    wait_for_status(&original, "the original is foreign", |status| {
+        status["ownership"] == "foreign" && status["keeps_inherited"] == false
+    });
+    topic.wait_for_start(0);
+    claim(&original, "remote claim --accept-loss --yes");
+    wait_for_problems(&original, "--data", &[]);
+}
+
+#[test]
+fn inherited_objects_are_deleted_after_a_claim() {
+    let store = Store::new();
+    let twins = Twins::start(&store);
+    trim(&twins.clone, JOBS, 10);
+    wait_for_status(&twins.clone, "unused records are kept", |status| status["kept_bytes"].as_u64() > Some(0));
+
+    claim(&twins.clone, "remote claim --yes");
+    store.wait_for_segments(1);
+    wait_for_status(&twins.clone, "nothing is kept", |status| status["keeps_inherited"] == false);
+    twins.topic.copy_in(&twins.clone).wait_for_start(10);
+}
