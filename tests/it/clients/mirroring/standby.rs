@@ -246,13 +246,14 @@ fn two_clusters_swap_their_roles_and_a_forced_promotion_aborts_what_is_open() {
     assert_read_only(&east, ORDERS);
 
     // The group's offset may stand for output in this copy, of which the purge leaves no trace.
-    let deletion_warning = "a copied topic was deleted in this cluster";
+    let deletion_warning = "lost copied records of topic refunds";
     assert!(!run_mirror(&east, "promote", "--force --dry-run").err.contains(deletion_warning));
     run(&east, &format!("topic delete {REFUNDS} --yes")).ok();
     let purge = || run(&east, &format!("topic purge {REFUNDS} --yes"));
     poll_until("the copy is purged", purge, |outcome| outcome.code == Some(0));
 
-    let forced = run_mirror(&east, "promote", "--force --yes");
+    run_mirror(&east, "promote", "--force --yes").assert_fails(5, deletion_warning);
+    let forced = run_mirror(&east, "promote", "--force --accept-loss --yes");
     assert!(forced.err.contains(deletion_warning), "{forced:?}");
     assert!(forced.code == Some(0) && forced.err.contains("Open transactions are aborted"), "{forced:?}");
     append(&east, ORDERS, "4 east");
@@ -293,7 +294,7 @@ fn a_repeated_promotion_does_not_abort_a_commit_that_no_coordinator_remembers() 
     let purge = format!("stray purge {} --yes", strays[0]["topic_id"].as_str().unwrap());
     poll_until("the stray is purged", || run(&target, &purge), |outcome| outcome.code == Some(0));
 
-    promote_with(&target, 1, "--force --yes");
+    promote_with(&target, 1, "--force --accept-loss --yes");
     assert_eq!(read_logs(&target, ORDERS)[0].end, 2, "the promotion should not have written a marker");
 
     // An attempt that has timed out may still have written the marker.

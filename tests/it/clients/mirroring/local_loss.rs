@@ -1,0 +1,52 @@
+//! Tests that no command silently hands out group offsets whose output the mirror's cluster has lost.
+
+use serde_json::{Value, json};
+
+use super::link::Link;
+use super::topics::{ORDERS, append, assert_read_only, commit, read_commit, wait_for_copy};
+use super::{SETTINGS, run, run_mirror, wait_for_status, wait_until_caught_up};
+use crate::clients::create_topic;
+use crate::cluster::Cluster;
+use crate::process::poll_until;
+
+const GROUP: &str = "billing";
+/// The topic in which the group has written its results for `ORDERS`.
+const INVOICES: &str = "invoices";
+const REFUSED: i32 = 5;
+
+#[test]
+fn a_forced_promotion_is_refused_until_a_deleted_copy_has_caught_up_again() {
+    let source = Cluster::start(1, &SETTINGS);
+    let target = Cluster::start(1, &SETTINGS);
+    for topic in [ORDERS, INVOICES] {
+        create_topic(&source.client(), topic, (1, 1), &[]);
+        append(&source, topic, "first");
+    }
+    commit(&source, GROUP, ORDERS, 1);
+    let link = Link::start(source.kafka(1));
+    run_mirror(&target, "create", &format!("--from {}", link.address())).ok();
+    wait_until_caught_up(&target);
+    assert_eq!(read_commit(&target, GROUP, ORDERS, 0), 1);
+
+    link.cut();
+    run(&target, &format!("topic delete {INVOICES} --yes")).ok();
+    for options in ["--force --dry-run", "--force --yes", "orders --force --yes"] {
+        run_mirror(&target, "promote", options).assert_fails(REFUSED, "lost copied records of topic invoices");
+    }
+    assert_read_only(&target, ORDERS);
+    let names_topic = |status: &Value| status["local_loss"]["topics"] == json!([INVOICES]);
+    wait_for_status(&target, 1, "the status has the loss", names_topic);
+    let status = run_mirror(&target, "status", "").ok();
+    assert!(status.contains("lost copied records of invoices"), "{status}");
+    poll_until("the loss is a finding", || run(&target, "status"), |it| it.out.contains("[mirror_local_loss]"));
+
+    link.restore();
+    wait_until_caught_up(&target);
+    run_mirror(&target, "promote", "--force --dry-run").ok();
+    wait_for_copy(&source, &target, INVOICES);
+
+    // The input would come back with the group's offset, but without the output.
+    run_mirror(&target, "delete", "--delete-topics --yes").ok();
+    run(&target, &format!("topic restore {ORDERS}")).assert_fails(REFUSED, "cannot return to its mirror");
+    run(&target, &format!("topic restore {ORDERS} --accept-loss --dry-run")).ok();
+}
