@@ -21,7 +21,9 @@ use super::topics::origin;
 use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
 use crate::config::key;
-use crate::controller::{Command, RestoreCondition, Verdict, WaitReason, evaluate_leaderless, restored};
+use crate::controller::{
+    Command, RestoreCondition, Verdict, WaitReason, evaluate_leaderless, is_promoted_by_restore, restored,
+};
 use crate::grpc::admin as proto;
 use crate::grpc::admin::deleted_topics_server::DeletedTopics;
 use crate::grpc::sentences::name_partitions;
@@ -79,8 +81,9 @@ impl DeletedTopics for DeletedTopicsService {
 
         // The controller accepts only the losses that the response lists.
         let summary = to_message(&image, deleted);
-        if !summary.lost_partitions.is_empty() && !request.accept_loss {
-            return Err(unaccepted_loss(&request, &summary));
+        let is_promotion = is_promoted_by_restore(&image, deleted.topic.id, name);
+        if (is_promotion || !summary.lost_partitions.is_empty()) && !request.accept_loss {
+            return Err(unaccepted_loss(&request, &summary, is_promotion));
         }
         let accepted_losses = summary.lost_partitions.iter().copied().map(PartitionIndex).collect();
 
@@ -253,14 +256,26 @@ fn format_options(request: &proto::RestoreTopicRequest) -> String {
     options
 }
 
-fn unaccepted_loss(request: &proto::RestoreTopicRequest, topic: &proto::RestorableTopic) -> Status {
+/// Returns the error that lists everything which `--accept-loss` would accept.
+fn unaccepted_loss(request: &proto::RestoreTopicRequest, topic: &proto::RestorableTopic, is_promotion: bool) -> Status {
     let proto::RestorableTopic { name, topic_id, lost_partitions, .. } = topic;
-    let message = format!("topic {name} has lost the last complete copy of {}", name_partitions(lost_partitions));
-    let hint = format!(
-        "to restore the rest of the topic, run `dohle topic restore {name} --id {topic_id}{} --accept-loss`",
+    let mut problems = Vec::new();
+    if !lost_partitions.is_empty() {
+        problems.push(format!("has lost the last complete copy of {}", name_partitions(lost_partitions)));
+    }
+    if is_promotion {
+        let problem = "is a copy that cannot return to its mirror, so restoring it promotes it. Any group offsets that \
+                       were copied for it may stand for output that this cluster no longer has";
+        problems.push(problem.to_owned());
+    }
+    let message = format!("topic {name} {}", problems.join(", and it "));
+    let restored = if lost_partitions.is_empty() { "it anyway" } else { "the rest of the topic" };
+    let accept = format!(
+        "to restore {restored}, run `dohle topic restore {name} --id {topic_id}{} --accept-loss`",
         format_options(request)
     );
-    Status::failed_precondition(join_hints(message, [hint]))
+    let reset = is_promotion.then(|| "then move its groups back with `dohle group reset`".to_owned());
+    Status::failed_precondition(join_hints(message, [accept].into_iter().chain(reset)))
 }
 
 /// Returns the error for a name that another deleted topic may have had. `groups` is the result of `search_groups`.

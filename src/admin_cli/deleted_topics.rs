@@ -39,7 +39,7 @@ pub(crate) struct RestoreArgs {
     /// Restore even if another topic with the name may have been read; running consumers can skip or repeat records
     #[arg(long)]
     force: bool,
-    /// Restore even if partitions have lost their last complete copy; those need an unclean election
+    /// Restore even if partitions have lost their last complete copy, or a copy cannot return to its mirror
     #[arg(long)]
     accept_loss: bool,
     /// Skip the confirmation prompt of --replace

@@ -230,7 +230,9 @@ fn format_summary(summary: &RecoverySummary) -> String {
     }
     if !summary.paused_mirrors.is_empty() {
         let consequence = "These mirrors will stop for good, because a promotion may be among the lost changes";
-        let hint = format_hint("promote each with --force, or delete it with --delete-topics and create it again");
+        let hint = format_hint(
+            "promote each with --force --accept-loss, or delete it with --delete-topics and create it again",
+        );
         let _ = writeln!(text, "{consequence}:\n  {}{hint}", summary.paused_mirrors.join(", "));
     }
     text

@@ -162,6 +162,8 @@ pub enum Mutant {
     PromotionLeavesTransactionsOpen,
     /// Planted bug: a mirror keeps copying from a source that has replaced records which were already copied (M3).
     MirrorDivergenceIgnored,
+    /// Planted bug: a mirror is not marked when its cluster loses copied records, so a forced promotion succeeds (M6).
+    LocalLossForgotten,
     /// Planted bug: local retention deletes records that have not been uploaded. See tiering rule T4.
     UploadNotAwaited,
     /// Planted bug: a segment is uploaded while one of its transactions is still open (T3).
@@ -254,6 +256,7 @@ impl Mutant {
         Self::CopiedAbortsIgnored,
         Self::PromotionLeavesTransactionsOpen,
         Self::MirrorDivergenceIgnored,
+        Self::LocalLossForgotten,
         Self::UploadNotAwaited,
         Self::OpenTransactionUploaded,
         Self::RemoteEndIgnored,

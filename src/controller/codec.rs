@@ -121,6 +121,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         | Command::DemoteTopics { .. }
         | Command::FollowSource { .. }
         | Command::SyncMirror { .. }
+        | Command::ClearMirrorLoss { .. }
         | Command::ReportMirrorProgress { .. } => Request::Mirror(mirrors::encode_command(command)?),
         Command::ChangeRemoteLogs { .. }
         | Command::CreateRemoteStore { .. }

@@ -152,6 +152,7 @@ impl CommandSize {
             | Command::ResumeMirror { .. }
             | Command::DeleteMirror { .. }
             | Command::ReportMirrorProgress { .. }
+            | Command::ClearMirrorLoss { .. }
             | Command::ChangeRemoteLogs { .. }
             | Command::CreateRemoteStore { .. }
             | Command::RenewRemoteClaim { .. }

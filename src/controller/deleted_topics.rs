@@ -42,7 +42,6 @@ const EPOCH_ALLOWANCE: i32 = 1 << 24;
 
 /// Deletes a topic. It stays restorable if the cluster has a grace period and the topic is within the size limit.
 pub(super) fn delete(draft: &mut Draft<'_>, topic: TopicId, partition_count: usize) {
-    mirror_guards::record_deletion(draft, topic);
     let default_ms = draft.env.defaults.delete_grace_ms;
     let now = draft.env.now;
     if let Some(expires_at) = grace_period_end(draft.image(), default_ms, partition_count, now) {

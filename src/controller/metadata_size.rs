@@ -124,6 +124,7 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         | Command::DemoteTopics { .. }
         | Command::FollowSource { .. }
         | Command::ReportMirrorProgress { .. }
+        | Command::ClearMirrorLoss { .. }
         | Command::ChangeRemoteLogs { .. }
         | Command::CreateRemoteStore { .. }
         | Command::RenewRemoteClaim { .. }

@@ -9,7 +9,7 @@ use super::draft::Draft;
 use super::{Rejection, RejectionCode};
 use crate::base::ids::{MirrorId, TopicId};
 use crate::metadata::acls::Acl;
-use crate::metadata::mirrors::{Mirror, MirrorPhase, MirrorRecord, is_copied_setting};
+use crate::metadata::mirrors::{MirrorPhase, MirrorRecord, is_copied_setting};
 use crate::metadata::{Image, MetadataRecord};
 
 /// Fails if only the source may add partitions to the topic.
@@ -63,21 +63,21 @@ fn check_unmirrored(image: &Image, id: TopicId, advice: &str) -> Result<(), Reje
     Err(RejectionCode::PolicyViolation.because(reason))
 }
 
-/// Makes a mirror remember that one of its copies is being deleted, so that a forced promotion can warn of it.
-pub(super) fn record_deletion(draft: &mut Draft<'_>, topic: TopicId) {
-    let mirrors = draft.image().mirrors();
-    let link = mirrors.topic(topic).filter(|link| matches!(link.phase, MirrorPhase::Demoting | MirrorPhase::Copying));
-    let mirror = link.and_then(|link| mirrors.get(link.mirror));
-    let Some(mirror) = mirror.filter(|mirror| !mirror.has_deleted_copy) else { return };
-    let updated = Mirror { has_deleted_copy: true, ..mirror.clone() };
-    draft.record(MetadataRecord::Mirror(MirrorRecord::Set(Arc::new(updated))));
+/// Returns whether restoring a deleted copy as `name` would make it writable without a promotion. It would then
+/// have the copied group offsets, and no mark shows whether their output is still here.
+pub(crate) fn is_promoted_by_restore(image: &Image, topic: TopicId, name: &str) -> bool {
+    image.mirrors().topic(topic).is_some_and(|link| match link.phase {
+        MirrorPhase::Copying => !can_continue(image, topic, name),
+        // The deletion of a mirror moves its deleted copies to this phase.
+        MirrorPhase::Promoting => image.mirrors().get(link.mirror).is_none(),
+        MirrorPhase::Demoting | MirrorPhase::Promoted => false,
+    })
 }
 
 /// Returns whether a deleted topic may be mirrored again if it is restored as `name`.
 fn can_continue(image: &Image, topic: TopicId, name: &str) -> bool {
     image.mirrors().topic(topic).is_some_and(|link| {
-        let has_mirror = matches!(link.phase, MirrorPhase::Demoting | MirrorPhase::Copying);
-        has_mirror && &*link.source_name == name && !image.mirrors().was_promoted(link.mirror, name)
+        link.awaits_promotion() && &*link.source_name == name && !image.mirrors().was_promoted(link.mirror, name)
     })
 }
 

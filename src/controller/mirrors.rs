@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::draft::Draft;
 use super::mirror_guards::{end_copying, link_topic};
-use super::{Rejection, RejectionCode, deleted_topics, schema_registry};
+use super::{Rejection, RejectionCode, deleted_topics, mirror_losses, schema_registry};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MirrorId, NodeId, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
@@ -84,7 +84,6 @@ pub(super) fn create(
         is_promoted: false,
         is_recovered: false,
         revision: 0,
-        has_deleted_copy: false,
     };
     store(draft, mirror);
     Ok(())
@@ -161,8 +160,8 @@ fn check_not_recovered(mirror: &Mirror) -> Result<(), Rejection> {
     }
     Err(RejectionCode::PolicyViolation.because(format!(
         "a recovery may have lost the promotion of mirror {0}, and copying on could delete what clients wrote here: \
-         keep the topics with `dohle mirror promote {0} --force`, or run `dohle mirror delete {0} --delete-topics` and \
-         create it again",
+         keep the topics with `dohle mirror promote {0} --force --accept-loss`, or run `dohle mirror delete {0} \
+         --delete-topics` and create it again",
         mirror.name
     )))
 }
@@ -224,9 +223,13 @@ pub(super) fn promote(
     topics: &[TopicId],
     is_whole: bool,
     checked_revision: Option<u64>,
+    accepts_loss: bool,
 ) -> Result<(), Rejection> {
     let image = draft.image().clone();
     let mirror = find(&image, id)?;
+    if !accepts_loss {
+        mirror_losses::check_promotion(&image, &mirror, topics, is_whole)?;
+    }
     let chosen: BTreeSet<TopicId> = topics.iter().copied().collect();
     if let Some(revision) = checked_revision {
         check_planned(&image, &mirror, &chosen, is_whole, revision)?;

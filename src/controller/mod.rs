@@ -55,6 +55,7 @@ mod strays;
 mod topics;
 
 mod mirror_guards;
+mod mirror_losses;
 mod mirror_sync;
 mod mirrors;
 
@@ -84,6 +85,7 @@ pub use features::{FeatureUpdate, UpdateFeatures};
 pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember, ReplicaHealth, ReportHealth};
 pub use metadata_size::metadata_usage;
 pub(crate) use metadata_size::{max_metadata_bytes, partition_usage};
+pub(crate) use mirror_guards::is_promoted_by_restore;
 pub use mirror_sync::{AclChange, SourceTopic};
 pub(crate) use mirror_sync::{MAX_ACL_CHANGES, find_acl_changes};
 pub use mirrors::ProgressReport;
@@ -105,7 +107,7 @@ pub use users::{AlterUsers, SetSecurityStage, UserAlteration};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::base::ids::{BrokerEpoch, DirectoryId, MirrorId, NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{BrokerEpoch, DirectoryId, MetadataIndex, MirrorId, NodeId, PartitionIndex, TopicId};
 use crate::metadata::acls::Acl;
 use crate::metadata::mirrors::MirrorSpec;
 use crate::metadata::nodes::{LogReports, Strays};
@@ -274,6 +276,8 @@ pub enum Command {
         is_whole: bool,
         /// The revision that the mirror had before the promotion was checked, or `None` to force it.
         checked_revision: Option<u64>,
+        /// Whether to go ahead although this cluster may have lost copied records.
+        accepts_loss: bool,
     },
     /// Makes local topics read-only, so that they can become copies. Each is paired with its id at the source.
     DemoteTopics {
@@ -295,6 +299,11 @@ pub enum Command {
     ReportMirrorProgress {
         node: NodeId,
         partitions: Vec<ProgressReport>,
+    },
+    /// Reports that a checkpoint from after the mirror's mark at `index` is stored. Any other mark stays.
+    ClearMirrorLoss {
+        mirror: MirrorId,
+        index: MetadataIndex,
     },
 
     /// Changes the remote logs of partitions that the node leads. Like the other commands of tiered storage that
@@ -401,6 +410,7 @@ pub(crate) struct Decision {
 pub(crate) fn decide(image: &Image, command: &Command, env: &Env<'_>) -> Decision {
     let mut draft = Draft::new(image, env);
     let reply = dispatch(&mut draft, command).and_then(|reply| {
+        mirror_losses::mark(&mut draft, image);
         owners::assign(&mut draft, image);
         metadata_size::check_growth(command, image, draft.image(), env)?;
         Ok(reply)
@@ -505,6 +515,7 @@ fn dispatch_after_bootstrap(draft: &mut Draft<'_>, command: &Command) -> Result<
         | Command::DemoteTopics { .. }
         | Command::FollowSource { .. }
         | Command::SyncMirror { .. }
+        | Command::ClearMirrorLoss { .. }
         | Command::ReportMirrorProgress { .. } => dispatch_mirror(draft, command),
         Command::ChangeRemoteLogs { .. }
         | Command::CreateRemoteStore { .. }
@@ -531,8 +542,8 @@ fn dispatch_mirror(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Re
         Command::DeleteMirror { mirror, delete_topics } => {
             mirrors::delete(draft, *mirror, *delete_topics).map(|()| Reply::Done)
         }
-        Command::PromoteMirror { mirror, topics, is_whole, checked_revision } => {
-            mirrors::promote(draft, *mirror, topics, *is_whole, *checked_revision).map(|()| Reply::Done)
+        Command::PromoteMirror { mirror, topics, is_whole, checked_revision, accepts_loss } => {
+            mirrors::promote(draft, *mirror, topics, *is_whole, *checked_revision, *accepts_loss).map(|()| Reply::Done)
         }
         Command::DemoteTopics { mirror, topics } => mirrors::demote(draft, *mirror, topics).map(|()| Reply::Done),
         Command::FollowSource { mirror, topics } => mirrors::follow(draft, *mirror, topics).map(|()| Reply::Done),
@@ -541,6 +552,10 @@ fn dispatch_mirror(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Re
         }
         Command::ReportMirrorProgress { node, partitions } => {
             mirrors::report_progress(draft, *node, partitions);
+            Ok(Reply::Done)
+        }
+        Command::ClearMirrorLoss { mirror, index } => {
+            mirror_losses::clear(draft, *mirror, *index);
             Ok(Reply::Done)
         }
         _ => unreachable!("the command should concern a mirror"),

@@ -36,6 +36,7 @@ impl Command {
             | Self::PurgeExpiredTopics
             | Self::AlterPartitions(_)
             | Self::ReportMirrorProgress { .. }
+            | Self::ClearMirrorLoss { .. }
             | Self::ChangeRemoteLogs { .. }
             | Self::CreateRemoteStore { .. }
             | Self::RenewRemoteClaim { .. }

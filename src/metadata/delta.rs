@@ -166,7 +166,8 @@ impl Delta {
             | MirrorRecord::Set(_)
             | MirrorRecord::Deleted { .. }
             | MirrorRecord::NamePromoted { .. }
-            | MirrorRecord::AclSeen { .. } => {}
+            | MirrorRecord::AclSeen { .. }
+            | MirrorRecord::LossChanged { .. } => {}
         }
     }
 }

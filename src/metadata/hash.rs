@@ -55,6 +55,7 @@ pub(super) enum DigestKind {
     RemoteLog = 18,
     RemoteStore = 19,
     RemotePurge = 20,
+    LocalLoss = 21,
 }
 
 /// The hash of one metadata entry, built up field by field.

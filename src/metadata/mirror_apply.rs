@@ -8,7 +8,9 @@ use super::acls::Acl;
 use super::apply::{Violation, require};
 use super::configs::ConfigScope;
 use super::hash::{Digest, DigestKind};
-use super::mirrors::{Mirror, MirrorEntry, MirrorPhase, MirrorProgress, MirrorRecord, MirrorTable, MirroredTopic};
+use super::mirrors::{
+    LocalLoss, Mirror, MirrorEntry, MirrorPhase, MirrorProgress, MirrorRecord, MirrorTable, MirroredTopic,
+};
 use super::{Image, size};
 use crate::base::ids::{MirrorId, PartitionIndex, TopicId};
 
@@ -36,6 +38,7 @@ impl Image {
             MirrorRecord::ProgressChanged { topic, partitions } => self.change_progress(*topic, partitions),
             MirrorRecord::NamePromoted { mirror, source_name } => self.add_promoted_name(*mirror, source_name),
             MirrorRecord::AclSeen { mirror, acl, is_present } => self.set_source_acl(*mirror, acl, *is_present),
+            MirrorRecord::LossChanged { mirror, loss } => self.set_local_loss(*mirror, loss.as_ref()),
         }
     }
 
@@ -59,11 +62,17 @@ impl Image {
     fn set_mirror(&mut self, mirror: &Arc<Mirror>) -> Result<(), Violation> {
         let is_name_free = self.mirrors.named(&mirror.name).is_none_or(|other| other.id == mirror.id);
         require(is_name_free, "the mirror name is already in use")?;
-        let mut entry = MirrorEntry { mirror: Arc::clone(mirror), promoted_names: OrdSet::new(), acls: OrdSet::new() };
+        let mut entry = MirrorEntry {
+            mirror: Arc::clone(mirror),
+            promoted_names: OrdSet::new(),
+            acls: OrdSet::new(),
+            local_loss: None,
+        };
         if let Some(before) = self.take_mirror(mirror.id) {
             require(mirror.is_promoted || !before.mirror.is_promoted, "a mirror's promotion cannot be undone")?;
             entry.promoted_names = before.promoted_names;
             entry.acls = before.acls;
+            entry.local_loss = before.local_loss;
         }
         self.hash.toggle(mirror_digest(mirror));
         self.owners.add(&ConfigScope::Cluster, size::mirror(mirror));
@@ -88,6 +97,9 @@ impl Image {
         for acl in &entry.acls {
             self.hash.toggle(acl_digest(id, acl));
             self.owners.subtract(&ConfigScope::Cluster, size::acl(acl));
+        }
+        if let Some(loss) = &entry.local_loss {
+            self.hash.toggle(loss_digest(id, loss));
         }
         let mut phases = self.mirrors.topics_of(id).map(|(_, link)| link.phase);
         let is_needed = phases.any(|phase| matches!(phase, MirrorPhase::Demoting | MirrorPhase::Copying));
@@ -156,6 +168,15 @@ impl Image {
         require(is_new, "the name is already promoted")
     }
 
+    /// The mark has a small bound, so it does not count in the size. Full metadata must not prevent it.
+    fn set_local_loss(&mut self, id: MirrorId, loss: Option<&LocalLoss>) -> Result<(), Violation> {
+        let before = std::mem::replace(&mut self.mirror_entry(id)?.local_loss, loss.cloned());
+        for stored in [before.as_ref(), loss].into_iter().flatten() {
+            self.hash.toggle(loss_digest(id, stored));
+        }
+        Ok(())
+    }
+
     fn set_source_acl(&mut self, id: MirrorId, acl: &Acl, is_present: bool) -> Result<(), Violation> {
         self.hash.toggle(acl_digest(id, acl));
         if is_present {
@@ -180,7 +201,7 @@ fn mirror_digest(mirror: &Mirror) -> Digest {
     digest = digest.word(spec.copies_acls.into()).word(spec.max_bytes_per_second.map_or(0, u64::from));
     digest
         .pair(mirror.is_paused.into(), mirror.is_promoted.into())
-        .pair(mirror.is_recovered.into(), mirror.has_deleted_copy.into())
+        .word(mirror.is_recovered.into())
         .word(mirror.revision)
 }
 
@@ -206,6 +227,11 @@ fn progress_digest(topic: TopicId, index: PartitionIndex, progress: MirrorProgre
 
 fn name_digest(mirror: MirrorId, name: &str) -> Digest {
     Digest::new(DigestKind::PromotedName).bytes(&mirror.0.0).bytes(name.as_bytes())
+}
+
+fn loss_digest(mirror: MirrorId, loss: &LocalLoss) -> Digest {
+    let digest = Digest::new(DigestKind::LocalLoss).bytes(&mirror.0.0).word(loss.index.0);
+    loss.topics.iter().fold(digest.word(loss.has_more_topics.into()), |digest, name| digest.bytes(name.as_bytes()))
 }
 
 fn acl_digest(mirror: MirrorId, acl: &Acl) -> Digest {

@@ -8,11 +8,12 @@ use bytes::Bytes;
 
 use super::malformed::MalformedRecord;
 use super::mirrors::{
-    ClientProperties, Mirror, MirrorPhase, MirrorProgress, MirrorRecord, MirrorSpec, MirrorStop, NameFilter, StopReason,
+    ClientProperties, LocalLoss, Mirror, MirrorPhase, MirrorProgress, MirrorRecord, MirrorSpec, MirrorStop, NameFilter,
+    StopReason,
 };
 use super::security_codec::{decode_acl, encode_acl};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, MirrorId, Offset, PartitionIndex, TopicId, Uuid};
+use crate::base::ids::{LeaderEpoch, MetadataIndex, MirrorId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::grpc::metadata as proto;
 use proto::mirror_record::Change;
 
@@ -38,7 +39,6 @@ pub(super) fn encode_mirror_record(record: &MirrorRecord) -> proto::MirrorRecord
             is_promoted: mirror.is_promoted,
             is_recovered: mirror.is_recovered,
             revision: mirror.revision,
-            has_deleted_copy: mirror.has_deleted_copy,
         }),
         MirrorRecord::Deleted { mirror } => Change::Deleted(encode_id(mirror.0)),
         MirrorRecord::TopicLinked { topic, mirror, source_name, source_id, phase } => {
@@ -67,6 +67,10 @@ pub(super) fn encode_mirror_record(record: &MirrorRecord) -> proto::MirrorRecord
             acl: Some(encode_acl(acl)),
             is_present: *is_present,
         }),
+        MirrorRecord::LossChanged { mirror, loss } => Change::LossChanged(proto::MirrorLossChanged {
+            mirror_id: encode_id(mirror.0),
+            loss: loss.as_ref().map(encode_loss),
+        }),
     };
     proto::MirrorRecord { change: Some(change) }
 }
@@ -82,7 +86,6 @@ pub(super) fn decode_mirror_record(record: proto::MirrorRecord) -> Result<Mirror
             is_promoted: it.is_promoted,
             is_recovered: it.is_recovered,
             revision: it.revision,
-            has_deleted_copy: it.has_deleted_copy,
         })),
         Change::Deleted(id) => MirrorRecord::Deleted { mirror: decode_mirror_id(&id)? },
         Change::TopicLinked(it) => MirrorRecord::TopicLinked {
@@ -107,7 +110,20 @@ pub(super) fn decode_mirror_record(record: proto::MirrorRecord) -> Result<Mirror
             acl: decode_acl(it.acl.ok_or(MalformedRecord::Missing("acl"))?)?,
             is_present: it.is_present,
         },
+        Change::LossChanged(it) => {
+            MirrorRecord::LossChanged { mirror: decode_mirror_id(&it.mirror_id)?, loss: it.loss.map(decode_loss) }
+        }
     })
+}
+
+fn encode_loss(loss: &LocalLoss) -> proto::LocalLoss {
+    let topics = loss.topics.iter().map(|name| name.to_string()).collect();
+    proto::LocalLoss { index: loss.index.0, topics, has_more_topics: loss.has_more_topics }
+}
+
+fn decode_loss(loss: proto::LocalLoss) -> LocalLoss {
+    let topics = loss.topics.into_iter().map(Arc::<str>::from).collect();
+    LocalLoss { index: MetadataIndex(loss.index), topics, has_more_topics: loss.has_more_topics }
 }
 
 pub(crate) fn encode_spec(spec: &MirrorSpec) -> proto::MirrorSpec {

@@ -12,7 +12,7 @@
 //! The client properties hold the credentials for the source. Neither the state hash nor the size depends on them, so
 //! they can be removed from any copy of the metadata that leaves the metadata log.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use imbl::{OrdMap, OrdSet};
 use super::acls::Acl;
 use crate::base::clock::WallMillis;
 pub use crate::base::ids::MirrorId;
-use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, MetadataIndex, Offset, PartitionIndex, TopicId};
 
 /// The topic settings that follow the source. They describe the records and how long they are kept. The others, such
 /// as those for replication, durability, tiered storage and throttles, depend on the cluster that holds the topic.
@@ -73,9 +73,58 @@ pub struct Mirror {
     /// Rises with each change of the fields above, and whenever stops are cleared. A command that rests on an earlier
     /// reading of the mirror names the revision that it has read.
     pub revision: u64,
-    /// Whether a copy has ever been deleted here. The copied group offsets may stand for output that was in it (M6).
-    /// Its link cannot show that, because it ends with the purge.
-    pub has_deleted_copy: bool,
+}
+
+/// The mark of a mirror whose copies may have lost committed records in this cluster. The copied group offsets may
+/// stand for that output until a newer checkpoint is reached (M6). `controller/mirror_losses.rs` sets and clears it.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct LocalLoss {
+    /// The index of the latest event, which identifies the mark.
+    pub index: MetadataIndex,
+    /// The names of the affected topics.
+    pub topics: BTreeSet<Arc<str>>,
+    /// Whether `topics` has left any out.
+    pub has_more_topics: bool,
+}
+
+impl LocalLoss {
+    /// The most topics that a mark names. An error lists all of them, and its message travels in a header.
+    pub(crate) const MAX_TOPICS: usize = 10;
+
+    /// Returns the mark after an event at `index` that has affected `topics`.
+    pub(crate) fn extend(
+        earlier: Option<&Self>,
+        index: MetadataIndex,
+        topics: impl IntoIterator<Item = Arc<str>>,
+    ) -> Self {
+        let mut loss = Self { index, ..earlier.cloned().unwrap_or_default() };
+        for name in topics {
+            if loss.topics.len() < Self::MAX_TOPICS {
+                loss.topics.insert(name);
+            } else if !loss.topics.contains(&name) {
+                loss.has_more_topics = true;
+            }
+        }
+        loss
+    }
+
+    /// Returns whether the topic with this name may be among the affected ones.
+    pub(crate) fn may_include(&self, name: &str) -> bool {
+        self.has_more_topics || self.topics.contains(name)
+    }
+}
+
+impl fmt::Display for LocalLoss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("this cluster may have lost copied records")?;
+        let names: Vec<&str> = self.topics.iter().map(|name| &**name).collect();
+        let others = if self.has_more_topics { " and others" } else { "" };
+        match names.as_slice() {
+            [] => Ok(()),
+            [name] => write!(f, " of topic {name}{others}"),
+            _ => write!(f, " of topics {}{others}", names.join(", ")),
+        }
+    }
 }
 
 /// The part of a mirror that an operator can change.
@@ -160,6 +209,11 @@ impl MirroredTopic {
             Some(old) => changed_keys(&old.partitions, &self.partitions),
             None => self.partitions.keys().copied().collect(),
         }
+    }
+
+    /// Returns whether the topic's promotion has yet to begin.
+    pub(crate) fn awaits_promotion(&self) -> bool {
+        matches!(self.phase, MirrorPhase::Demoting | MirrorPhase::Copying)
     }
 
     pub fn writer(&self, index: PartitionIndex) -> PartitionWriter {
@@ -371,6 +425,11 @@ pub enum MirrorRecord {
         acl: Acl,
         is_present: bool,
     },
+    /// Sets or clears a mirror's mark.
+    LossChanged {
+        mirror: MirrorId,
+        loss: Option<LocalLoss>,
+    },
 }
 
 impl MirrorRecord {
@@ -402,6 +461,7 @@ pub(super) struct MirrorEntry {
     pub(super) mirror: Arc<Mirror>,
     pub(super) promoted_names: OrdSet<Arc<str>>,
     pub(super) acls: OrdSet<Acl>,
+    pub(super) local_loss: Option<LocalLoss>,
 }
 
 impl Mirrors {
@@ -454,6 +514,11 @@ impl Mirrors {
         entry.is_some_and(|entry| entry.mirror.is_promoted || entry.promoted_names.contains(source_name))
     }
 
+    /// Returns a mirror's mark. One that was accepted by the promotion of the whole mirror stays until its deletion.
+    pub fn local_loss(&self, id: MirrorId) -> Option<&LocalLoss> {
+        self.0.mirrors.get(&id)?.local_loss.as_ref()
+    }
+
     /// Returns the source's ACLs that a mirror has copied, in ascending order.
     pub fn acls_of(&self, id: MirrorId) -> impl Iterator<Item = &Acl> {
         self.0.mirrors.get(&id).into_iter().flat_map(|entry| entry.acls.iter())
@@ -504,7 +569,6 @@ impl Mirror {
             is_promoted: false,
             is_recovered: false,
             revision: 0,
-            has_deleted_copy: false,
         }
     }
 }

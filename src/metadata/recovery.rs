@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use super::mirrors::MirrorRecord;
+use super::mirrors::{LocalLoss, MirrorRecord};
 use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use super::record::MetadataRecord;
 use super::remote::RemoteRecord;
@@ -69,6 +69,15 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
     for topic in image.topics().iter().map(|topic| topic.id) {
         let logs = image.unknown_remote_logs(topic, PartitionIndex(0));
         recovered.apply(applied, &MetadataRecord::Remote(RemoteRecord::LogsChanged { topic, logs }));
+    }
+
+    // The lost metadata may have marked a mirror, and the disaster may have damaged any of its copies (M6).
+    let mirrors = image.mirrors();
+    for mirror in mirrors.iter().filter(|mirror| !mirror.is_promoted).map(|mirror| mirror.id) {
+        let copies = image.mirrored_topics(mirror).filter(|(_, link)| link.awaits_promotion());
+        let names = copies.map(|(_, link)| Arc::clone(&link.source_name));
+        let loss = Some(LocalLoss::extend(mirrors.local_loss(mirror), applied, names));
+        recovered.apply(applied, &MetadataRecord::Mirror(MirrorRecord::LossChanged { mirror, loss }));
     }
     recovered
 }

@@ -218,7 +218,8 @@ fn mirror_entry_records(entry: &MirrorEntry) -> impl Iterator<Item = MirrorRecor
     let names = entry.promoted_names.iter();
     let names = names.map(move |name| MirrorRecord::NamePromoted { mirror, source_name: Arc::clone(name) });
     let acls = entry.acls.iter().map(move |acl| MirrorRecord::AclSeen { mirror, acl: acl.clone(), is_present: true });
-    std::iter::once(MirrorRecord::Set(Arc::clone(&entry.mirror))).chain(names).chain(acls)
+    let loss = entry.local_loss.iter().map(move |loss| MirrorRecord::LossChanged { mirror, loss: Some(loss.clone()) });
+    std::iter::once(MirrorRecord::Set(Arc::clone(&entry.mirror))).chain(names).chain(acls).chain(loss)
 }
 
 fn link_records(topic: TopicId, link: &MirroredTopic) -> Vec<MirrorRecord> {

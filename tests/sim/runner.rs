@@ -613,6 +613,7 @@ fn suite_for(mutant: Mutant) -> Suite {
         Mutant::CopiedAbortsIgnored
         | Mutant::PromotionLeavesTransactionsOpen
         | Mutant::MirrorDivergenceIgnored
+        | Mutant::LocalLossForgotten
         | Mutant::OffsetsCopiedEarly => Suite::Mirror,
         Mutant::UploadNotAwaited
         | Mutant::OpenTransactionUploaded

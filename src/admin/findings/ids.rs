@@ -139,6 +139,7 @@ findings! {
     MirrorFailing "mirror_failing" Warning,
     MirrorStopped "mirror_stopped" Warning,
     MirrorLostRecords "mirror_lost_records" Warning,
+    MirrorLocalLoss "mirror_local_loss" Warning,
     MirrorIncomplete "mirror_incomplete" Warning,
     MirrorLagging "mirror_lagging" Warning,
     MirrorOffsetsOld "mirror_offsets_old" Warning,

@@ -28,6 +28,7 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
         if state.focus.is_none() {
             let status = describe(&state.image, mirror, state.mirrors.get(&mirror.id), false);
             findings.extend(find_delay(&status));
+            findings.extend(find_local_loss(&status));
             findings.extend(find_omission(&status));
             findings.extend(find_late_writes(&status));
         }
@@ -119,6 +120,19 @@ fn find_old_offsets(status: &MirrorStatus) -> Option<Finding> {
     Some(with_free_text(new_finding(Id::MirrorOffsetsOld, status, sentence), "held back by", obstacle))
 }
 
+fn find_local_loss(status: &MirrorStatus) -> Option<Finding> {
+    let loss = status.local_loss.as_ref().filter(|_| !status.is_promoted)?;
+    let sentence = format!(
+        "This cluster may have lost records that mirror {} had copied. Until the mirror has caught up again, an \
+         application could skip input after a failover.",
+        status.name
+    );
+    let finding = new_finding(Id::MirrorLocalLoss, status, sentence)
+        .with_hint("let the mirror catch up. Until then, a forced promotion needs --accept-loss");
+    let others = if loss.has_more_topics { " and others" } else { "" };
+    Some(with_free_text(finding, "topics", &format!("{}{others}", loss.topics.join(", "))))
+}
+
 /// Reports a topic or a DENY that is not copied. A client can cause the former, by creating a topic of that name here.
 fn find_omission(status: &MirrorStatus) -> Option<Finding> {
     let first = status.not_copied.iter().find(|item| item.is_serious).filter(|_| status.state == "copying")?;
@@ -171,6 +185,7 @@ mod tests {
 
     fn promote_after_loss(fixture: &mut Fixture) {
         lose_source(fixture);
+        fixture.lose_records();
         fixture.promote();
     }
 
@@ -181,7 +196,7 @@ mod tests {
 
     #[test]
     fn each_problem_of_a_mirror_has_one_finding() {
-        let rows: [(Change, Option<Id>); 15] = [
+        let rows: [(Change, Option<Id>); 16] = [
             (|_| {}, None),
             (|it| it.leader().lag_ms = Some(MAX_LAG_MS), None),
             (promote_after_loss, None),
@@ -195,6 +210,7 @@ mod tests {
             (|it| it.skip(None), None),
             (|it| it.skip(Some(WallMillis(0))), Some(Id::MirrorLostRecords)),
             (|it| it.skip(Some(WallMillis(-LOSS_REPORT_MS))), None),
+            (Fixture::lose_records, Some(Id::MirrorLocalLoss)),
             (Fixture::lack_topic, Some(Id::MirrorIncomplete)),
             (Fixture::write_late, Some(Id::MirrorLateWrites)),
         ];

@@ -20,13 +20,13 @@ pub(super) use observation::{LeaderReport, Observation, Observations, decode_top
 
 use crate::base::ids::{PartitionIndex, TopicId};
 use crate::grpc::admin::{
-    LateRecords, MirrorPartitionStatus, MirrorSettings, MirrorStatus, MirrorTopicStatus, SkippedOffsets,
+    LateRecords, MirrorLoss, MirrorPartitionStatus, MirrorSettings, MirrorStatus, MirrorTopicStatus, SkippedOffsets,
     StoppedPartition, UncopiedResource,
 };
 use crate::grpc::peer::{DescribeMirrorReply, UncopiedItem};
 use crate::metadata::Image;
 use crate::metadata::acls::{ResourceType, WILDCARD};
-use crate::metadata::mirrors::{Mirror, MirrorPhase, MirrorProgress, MirrorSpec, MirroredTopic};
+use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorPhase, MirrorProgress, MirrorSpec, MirroredTopic};
 use crate::metadata::topics::Topic;
 
 /// How recently the source must have confirmed a partition's end. The last known end is outdated once the link is cut.
@@ -64,6 +64,11 @@ pub(super) fn to_settings(spec: &MirrorSpec) -> MirrorSettings {
     }
 }
 
+fn to_loss(loss: &LocalLoss) -> MirrorLoss {
+    let topics = loss.topics.iter().map(|name| name.to_string()).collect();
+    MirrorLoss { topics, has_more_topics: loss.has_more_topics }
+}
+
 /// Combines the metadata with what the brokers have reported. It visits every partition, so call it on a worker.
 pub(super) fn describe(
     image: &Image,
@@ -92,6 +97,7 @@ pub(super) fn describe(
         settings: Some(to_settings(&mirror.spec)),
         is_caught_up: state == "copying" && is_in_sync && knows_selection,
         lag_records: is_in_sync.then_some(0),
+        local_loss: image.mirrors().local_loss(mirror.id).map(to_loss),
         ..MirrorStatus::default()
     };
     if knows_topics && topics.iter().any(|(_, link)| link.phase == MirrorPhase::Copying) {
@@ -306,6 +312,10 @@ pub(super) fn restrict(status: &mut MirrorStatus, may_describe: &dyn Fn(Resource
     status.skipped.retain(|skipped| sees_topic(&skipped.topic));
     status.late_writes.retain(|late| sees_topic(&late.topic));
     status.skipped_groups.retain(|group| sees_group(&group.name));
+    if let Some(loss) = &mut status.local_loss {
+        loss.has_more_topics |= !loss.topics.iter().all(|name| sees_topic(name));
+        loss.topics.retain(|name| sees_topic(name));
+    }
 
     // The name of a topic's item ends with that topic, as in "setting segment.ms of topic orders".
     status.not_copied.retain(|item| match item.name.rsplit_once("topic ") {

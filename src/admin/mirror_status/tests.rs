@@ -9,7 +9,7 @@ use crate::grpc::admin::MirrorStatus;
 use crate::grpc::peer::{DescribeMirrorReply, LateWrite, UncopiedItem};
 use crate::metadata::mirror_codec::encode_id;
 use crate::metadata::mirrors::{
-    ClientProperties, Mirror, MirrorPhase, MirrorProgress, MirrorRecord, MirrorSpec, MirrorStop, StopReason,
+    ClientProperties, LocalLoss, Mirror, MirrorPhase, MirrorProgress, MirrorRecord, MirrorSpec, MirrorStop, StopReason,
 };
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
 use crate::metadata::{Image, MetadataRecord};
@@ -37,7 +37,6 @@ impl Fixture {
             is_promoted: false,
             is_recovered: false,
             revision: 0,
-            has_deleted_copy: false,
         };
         fixture.apply(MirrorRecord::Set(Arc::new(mirror)));
 
@@ -92,6 +91,12 @@ impl Fixture {
     pub fn skip(&mut self, lost_at: Option<WallMillis>) {
         let progress = MirrorProgress { skipped_to: Offset(50), lost_at, ..MirrorProgress::default() };
         self.apply(MirrorRecord::ProgressChanged { topic: ORDERS, partitions: vec![(PartitionIndex(0), progress)] });
+    }
+
+    /// Marks the mirror, as if this cluster had lost records of `orders`.
+    pub fn lose_records(&mut self) {
+        let loss = Some(LocalLoss::extend(None, MetadataIndex(1), [Arc::<str>::from("orders")]));
+        self.apply(MirrorRecord::LossChanged { mirror: MIRROR, loss });
     }
 
     pub fn lack_topic(&mut self) {
@@ -191,6 +196,7 @@ fn a_status_has_no_credentials_and_no_hidden_names() {
     let mut fixture = Fixture::new();
     fixture.stop();
     fixture.write_late();
+    fixture.lose_records();
     let item = |name: &str| UncopiedItem { name: name.to_owned(), ..UncopiedItem::default() };
     let reply = fixture.coordinator();
     reply.error = "cannot read orders".to_owned();
@@ -207,4 +213,5 @@ fn a_status_has_no_credentials_and_no_hidden_names() {
     restrict(&mut status, &|_, name| name == "open");
     assert!(!format!("{status:?}").contains("orders"), "{status:?}");
     assert_eq!((status.not_copied.len(), status.stopped_partitions, status.late_records), (1, 1, 7));
+    assert!(status.local_loss.is_some_and(|loss| loss.has_more_topics), "the loss should still be shown");
 }

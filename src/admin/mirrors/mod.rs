@@ -6,7 +6,6 @@
 //!
 //! Requests name a mirror, and commands carry its id. A retry therefore cannot affect a later mirror of that name.
 
-mod local_losses;
 mod promotion;
 mod source;
 

@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
-use super::local_losses::describe_local_losses;
 use crate::admin::handle::NodeHandle;
 use crate::admin::mirror_status::{decode_topic_id, list_topics};
 use crate::base::counts::count_of;
@@ -70,8 +69,7 @@ pub(super) async fn prepare(
         return Ok(Promotion { command: None, topics: selection.names, warnings: Vec::new() });
     }
 
-    // The check of a planned promotion rules these losses out, and replaces the warning.
-    let mut warnings = Vec::from_iter(describe_local_losses(&image, &mirror, &selection.pending));
+    let mut warnings = Vec::new();
     if !request.force {
         let topics = if is_whole { Vec::new() } else { selection.pending.clone() };
         let reply = Box::pin(query_coordinator(node, &mirror, &topics, request.timeout_ms)).await?;
@@ -85,14 +83,23 @@ pub(super) async fn prepare(
         check_ends(&image, &selection.pending, &reply.ends, &request.demoted_ends)?;
         warnings = reply.warnings;
     }
+    // Without that consent, the controller refuses the promotion of a marked mirror.
+    if let Some(loss) = image.mirrors().local_loss(mirror.id).filter(|_| request.accept_loss) {
+        warnings.push(format!("{loss}, so move the groups back with `dohle group reset` before they start"));
+    }
     warnings.extend(describe_losses(&image, &selection.pending));
     let uses_schemas = image.has_schema_registry() || image.topics().named(SCHEMAS.name).is_some();
     if uses_schemas && needs_id_skip(&image, &selection.pending, !request.force, is_whole) {
         warnings.push(ID_SKIP_WARNING.to_owned());
     }
     let checked_revision = (!request.force).then_some(request.revision.unwrap_or(mirror.revision));
-    let command =
-        Command::PromoteMirror { mirror: mirror.id, topics: selection.unpromoted, is_whole, checked_revision };
+    let command = Command::PromoteMirror {
+        mirror: mirror.id,
+        topics: selection.unpromoted,
+        is_whole,
+        checked_revision,
+        accepts_loss: request.accept_loss,
+    };
     Ok(Promotion { command: Some(command), topics: selection.names, warnings })
 }
 

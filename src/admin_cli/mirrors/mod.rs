@@ -155,6 +155,8 @@ mod tests {
             ("alter old --no-acls --acls".to_owned(), false),
             ("status old --timeout 5".to_owned(), false),
             ("promote old a b --force --yes".to_owned(), true),
+            ("promote old --force --accept-loss".to_owned(), true),
+            ("promote old --accept-loss".to_owned(), false),
             ("promote old --reverse".to_owned(), false),
             ("promote old --source-admin a:1".to_owned(), false),
             (reverse.to_owned(), true),

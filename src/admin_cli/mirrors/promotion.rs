@@ -34,6 +34,9 @@ pub(crate) struct PromoteArgs {
     /// Promote without the source, and lose whatever has not been copied
     #[arg(long, conflicts_with = "reverse")]
     force: bool,
+    /// Promote even if this cluster has lost copied records, so that applications may skip input
+    #[arg(long, requires = "force", conflicts_with = "reverse")]
+    accept_loss: bool,
     /// Seconds to wait for each step, such as for the mirror to catch up
     #[arg(long, value_name = "SECONDS", default_value_t = 30)]
     #[arg(value_parser = value_parser!(u64).range(1..=MAX_PROMOTION_WAIT.as_secs()))]
@@ -146,6 +149,7 @@ pub(super) async fn start(
         name: args.name.clone(),
         topics: args.topics.clone(),
         force: args.force,
+        accept_loss: args.accept_loss,
         timeout_ms: to_millis(args.time_limit()),
         revision: demotion.as_ref().map(|demotion| demotion.revision),
         demoted_ends: demotion.map(|demotion| demotion.ends).unwrap_or_default(),
@@ -156,9 +160,14 @@ pub(super) async fn start(
 
 /// Returns the node's warnings about a forced promotion as further lines, so that the prompt can show them.
 async fn fetch_forced_warnings(args: &PromoteArgs, admin: &AdminClient) -> Result<String, CliError> {
-    let name = args.name.clone();
-    let topics = args.topics.clone();
-    let request = PromoteMirrorRequest { name, topics, force: true, validate_only: true, ..Default::default() };
+    let request = PromoteMirrorRequest {
+        name: args.name.clone(),
+        topics: args.topics.clone(),
+        force: true,
+        accept_loss: args.accept_loss,
+        validate_only: true,
+        ..Default::default()
+    };
     let reply = admin.call(new_client(admin).promote(request)).await?;
     let mut lines = String::new();
     for warning in &reply.warnings {

@@ -15,7 +15,7 @@ use crate::base::counts::count_of;
 use crate::base::time::to_millis;
 use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
-use crate::grpc::admin::{LateRecords, ListMirrorsRequest, MirrorStatus};
+use crate::grpc::admin::{LateRecords, ListMirrorsRequest, MirrorLoss, MirrorStatus};
 use crate::grpc::split_hints;
 
 /// How long `status` watches a mirror that is behind, to estimate when it will have caught up.
@@ -137,6 +137,10 @@ fn is_complete(status: &MirrorStatus, waited: Duration) -> Result<bool, CliError
         "promoting" => return Ok(false),
         "copying" => {}
         state => return Err(CliError::failed(format!("mirror {name} is {state}, so it copies nothing"))),
+    }
+
+    if status.local_loss.is_some() {
+        return Ok(false);
     }
 
     // A checkpoint is applied only when all records before it are here (M6).
@@ -297,6 +301,7 @@ fn format_problems(status: &MirrorStatus) -> Vec<String> {
         }
         sections.push(table.render());
     }
+    sections.extend(status.local_loss.as_ref().map(|loss| format_local_loss(status, loss)));
     if !status.late_writes.is_empty() {
         sections.push(format_late_writes(&status.late_writes));
     }
@@ -306,6 +311,23 @@ fn format_problems(status: &MirrorStatus) -> Vec<String> {
         sections.push(format!("warning: {}\n{hints}", printable(&error.message)));
     }
     sections
+}
+
+fn format_local_loss(status: &MirrorStatus, loss: &MirrorLoss) -> String {
+    let topics = match (printable(&loss.topics.join(", ")), loss.has_more_topics) {
+        (names, _) if names.is_empty() => "some topics".to_owned(),
+        (names, true) => format!("{names} and others"),
+        (names, false) => names,
+    };
+    let hint = if status.is_promoted {
+        "unless you have done so, move the groups back with `dohle group reset`"
+    } else {
+        "until the mirror has caught up again, a forced promotion needs --accept-loss"
+    };
+    format!(
+        "warning: this cluster may have lost copied records of {topics}, and any copied group offsets may stand for \
+         that output\nhint: {hint}\n"
+    )
 }
 
 pub(super) fn format_late_writes(late_writes: &[LateRecords]) -> String {
@@ -341,6 +363,7 @@ mod tests {
         for (row, (status, waited_ms, expected)) in [
             (caught_up(), 1_000, Some(true)),
             (caught_up(), 800, Some(false)),
+            (MirrorStatus { local_loss: Some(MirrorLoss::default()), ..caught_up() }, 1_000, Some(false)),
             (MirrorStatus { offsets_age_ms: None, ..caught_up() }, 1_000, Some(false)),
             (behind(Some(5)), 1_000, Some(true)),
             (MirrorStatus { lacks_topics: true, ..behind(Some(5)) }, 1_000, Some(false)),

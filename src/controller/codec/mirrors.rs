@@ -1,7 +1,7 @@
 //! Converts the commands of mirrors, and the reply to `SyncMirror`, to and from protobuf.
 
 use super::{decode_rejection, encode_rejection};
-use crate::base::ids::{LeaderEpoch, MirrorId, NodeId, TopicId};
+use crate::base::ids::{LeaderEpoch, MetadataIndex, MirrorId, NodeId, TopicId};
 use crate::controller::{AclChange, Command, ProgressReport, Rejection, SourceTopic};
 use crate::grpc::controller as proto;
 use crate::metadata::codec::MalformedRecord;
@@ -33,11 +33,12 @@ pub(super) fn encode_command(command: &Command) -> Option<proto::MirrorCommand> 
         Command::DeleteMirror { mirror, delete_topics } => {
             (*mirror, Action::Delete(proto::DeleteMirror { delete_topics: *delete_topics }))
         }
-        Command::PromoteMirror { mirror, topics, is_whole, checked_revision } => {
+        Command::PromoteMirror { mirror, topics, is_whole, checked_revision, accepts_loss } => {
             let request = proto::PromoteMirror {
                 topic_ids: encode_topic_ids(topics),
                 is_whole: *is_whole,
                 checked_revision: *checked_revision,
+                accepts_loss: *accepts_loss,
             };
             (*mirror, Action::Promote(request))
         }
@@ -56,6 +57,7 @@ pub(super) fn encode_command(command: &Command) -> Option<proto::MirrorCommand> 
             let partitions = partitions.iter().map(encode_report).collect();
             (no_mirror, Action::ReportProgress(proto::ReportMirrorProgress { node_id: node.0, partitions }))
         }
+        Command::ClearMirrorLoss { mirror, index } => (*mirror, Action::ClearLoss(index.0)),
         _ => return None,
     };
     Some(proto::MirrorCommand { mirror_id: encode_id(mirror.0), action: Some(action) })
@@ -79,6 +81,7 @@ pub(super) fn decode_command(command: proto::MirrorCommand) -> Result<Command, M
             topics: decode_topic_ids(&it.topic_ids)?,
             is_whole: it.is_whole,
             checked_revision: it.checked_revision,
+            accepts_loss: it.accepts_loss,
         },
         Action::Demote(it) => {
             Command::DemoteTopics { mirror, topics: it.topics.iter().map(decode_demoted).collect::<Result<_, _>>()? }
@@ -89,6 +92,7 @@ pub(super) fn decode_command(command: proto::MirrorCommand) -> Result<Command, M
             topics: it.topics.into_iter().map(decode_source_topic).collect::<Result<_, _>>()?,
             acls: it.acls.into_iter().map(decode_acl_change).collect::<Result<_, _>>()?,
         },
+        Action::ClearLoss(index) => Command::ClearMirrorLoss { mirror, index: MetadataIndex(index) },
         Action::ReportProgress(it) => Command::ReportMirrorProgress {
             node: NodeId(it.node_id),
             partitions: it.partitions.iter().map(decode_report).collect::<Result<_, _>>()?,

@@ -28,14 +28,14 @@ use crate::metadata::{Delta, MetadataRecord, snapshot};
 const PASSWORD: &str = "correct-horse";
 
 /// A cluster with one mirror, which copies the topic `orders` with its two partitions.
-struct Site {
-    world: World,
-    mirror: MirrorId,
-    orders: TopicId,
+pub(super) struct Site {
+    pub world: World,
+    pub mirror: MirrorId,
+    pub orders: TopicId,
 }
 
 impl Site {
-    fn new() -> Self {
+    pub fn new() -> Self {
         let mut world = World::with_nodes(2);
         world.defaults.delete_grace_ms = i64::MAX;
         world.run_ok(create("old", spec()));
@@ -47,7 +47,7 @@ impl Site {
     }
 
     /// Runs a command as if a broker had sent it. Checks that both kinds of delta report a change of writers.
-    fn run(&mut self, command: &Command) -> Result<Reply, RejectionCode> {
+    pub fn run(&mut self, command: &Command) -> Result<Reply, RejectionCode> {
         assert_eq!(decode_command(encode_command(command)).as_ref(), Ok(command));
         let before = self.world.image.clone();
         let (records, reply) = self.world.run(command);
@@ -66,12 +66,12 @@ impl Site {
     }
 
     /// Runs a command twice, and checks that the repetition succeeds without a change.
-    fn repeat(&mut self, command: &Command) {
+    pub fn repeat(&mut self, command: &Command) {
         assert_eq!(self.run(command), Ok(Reply::Done));
         assert_eq!(self.world.run(command), (Vec::new(), Ok(Reply::Done)));
     }
 
-    fn sync(&mut self, topics: Vec<SourceTopic>, acls: Option<Vec<Acl>>) -> Vec<(String, RejectionCode)> {
+    pub fn sync(&mut self, topics: Vec<SourceTopic>, acls: Option<Vec<Acl>>) -> Vec<(String, RejectionCode)> {
         let acls = acls.map(|acls| find_acl_changes(&self.world.image, self.mirror, &acls.into_iter().collect()));
         let acls = acls.unwrap_or_default();
         match self.run(&Command::SyncMirror { mirror: self.mirror, topics, acls }) {
@@ -97,30 +97,38 @@ impl Site {
     }
 
     /// Returns the command for a planned promotion that has just been checked.
-    fn promote(&self, topics: &[TopicId], is_whole: bool) -> Command {
+    pub fn promote(&self, topics: &[TopicId], is_whole: bool) -> Command {
         let checked_revision = Some(self.revision());
-        Command::PromoteMirror { mirror: self.mirror, topics: topics.to_vec(), is_whole, checked_revision }
+        let topics = topics.to_vec();
+        Command::PromoteMirror { mirror: self.mirror, topics, is_whole, checked_revision, accepts_loss: false }
     }
 
-    fn force(&self, topics: &[TopicId], is_whole: bool) -> Command {
-        Command::PromoteMirror { mirror: self.mirror, topics: topics.to_vec(), is_whole, checked_revision: None }
+    pub fn force(&self, topics: &[TopicId], is_whole: bool) -> Command {
+        let topics = topics.to_vec();
+        Command::PromoteMirror { mirror: self.mirror, topics, is_whole, checked_revision: None, accepts_loss: false }
+    }
+
+    /// Returns the command for a forced promotion with `--accept-loss`.
+    pub fn accept(&self, topics: &[TopicId], is_whole: bool) -> Command {
+        let topics = topics.to_vec();
+        Command::PromoteMirror { mirror: self.mirror, topics, is_whole, checked_revision: None, accepts_loss: true }
     }
 
     fn alter(&self, spec: MirrorSpec) -> Command {
         Command::AlterMirror { mirror: self.mirror, spec, revision: self.revision() }
     }
 
-    fn create_local(&mut self, name: &str) -> TopicId {
+    pub fn create_local(&mut self, name: &str) -> TopicId {
         let topic = NewTopic { name: name.to_owned(), partitions: 2, replication_factor: 1, ..NewTopic::default() };
         self.world.run_ok(Command::CreateTopics(CreateTopics { topics: vec![topic] }));
         self.id(name)
     }
 
-    fn delete(&mut self, topic: TopicId) {
+    pub fn delete(&mut self, topic: TopicId) {
         self.world.run_ok(Command::DeleteTopics(DeleteTopics { topics: vec![TopicNameOrId::Id(topic)] }));
     }
 
-    fn id(&self, name: &str) -> TopicId {
+    pub fn id(&self, name: &str) -> TopicId {
         self.world.image.topics().named(name).unwrap().id
     }
 
@@ -132,7 +140,7 @@ impl Site {
         self.world.image.configs().value(&ConfigScope::Topic(self.orders), key)
     }
 
-    fn phase(&self, topic: TopicId) -> MirrorPhase {
+    pub fn phase(&self, topic: TopicId) -> MirrorPhase {
         self.world.image.mirrors().topic(topic).unwrap().phase
     }
 
@@ -166,7 +174,7 @@ fn create(name: &str, spec: MirrorSpec) -> Command {
     Command::CreateMirror { name: name.to_owned(), source_cluster: "source".to_owned(), spec, is_paused: false }
 }
 
-fn source(name: &str, partition_count: u32) -> SourceTopic {
+pub(super) fn source(name: &str, partition_count: u32) -> SourceTopic {
     let topic = SourceTopic { name: name.to_owned(), id: TopicId(text_id(name)), partition_count, configs: [].into() };
     with_settings(topic, &[("retention.ms", "5"), ("min.insync.replicas", "3")])
 }
@@ -176,7 +184,7 @@ fn with_settings(topic: SourceTopic, settings: &[(&str, &str)]) -> SourceTopic {
     SourceTopic { configs, ..topic }
 }
 
-fn restore(topic: TopicId, name: Option<&str>, replaced: Option<TopicId>) -> Command {
+pub(super) fn restore(topic: TopicId, name: Option<&str>, replaced: Option<TopicId>) -> Command {
     let name = name.map(str::to_owned);
     Command::RestoreTopic { topic, name, replaced, accepted_losses: Vec::new(), condition: None }
 }
@@ -635,7 +643,7 @@ fn schema_ids_are_skipped_unless_the_copy_of_the_registry_is_complete_or_continu
         (
             |site, schemas| {
                 let delete = Command::DeleteTopics(DeleteTopics { topics: vec![TopicNameOrId::Id(schemas)] });
-                vec![delete, site.force(&[site.orders], true)]
+                vec![delete, site.accept(&[site.orders], true)]
             },
             true,
         ),
@@ -673,17 +681,6 @@ fn deleted_schemas_expire_only_after_the_topics_that_may_use_them() {
     site.world.run_ok(Command::PurgeTopics { topics: vec![site.orders] });
     site.world.run_ok(Command::PurgeExpiredTopics);
     assert!(site.world.image.restorable().get(schemas).is_none(), "no topic needs the schemas any more");
-}
-
-#[test]
-fn a_mirror_remembers_that_a_copy_was_deleted_without_a_grace_period() {
-    let mut site = Site::new();
-    site.world.defaults.delete_grace_ms = 0;
-    site.delete(site.orders);
-    assert!(site.world.image.mirrors().topic(site.orders).is_none());
-    assert_eq!(site.sync(vec![source("orders", 2)], None), []);
-    site.repeat(&Command::PauseMirror { mirror: site.mirror });
-    assert!(site.world.image.mirrors().get(site.mirror).unwrap().has_deleted_copy);
 }
 
 #[test]
@@ -727,7 +724,7 @@ fn a_mirror_from_a_backup_stays_paused() {
     ] {
         assert_eq!(site.run(&command), Err(RejectionCode::PolicyViolation), "{command:?}");
     }
-    site.repeat(&site.force(&[site.orders], true));
+    site.repeat(&site.accept(&[site.orders], true));
 }
 
 #[test]

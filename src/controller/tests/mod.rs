@@ -3,6 +3,7 @@
 
 mod invariants;
 mod leaders;
+mod mirror_losses;
 mod mirrors;
 mod model;
 mod placement;

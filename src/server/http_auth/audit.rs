@@ -504,8 +504,9 @@ fn list_mirror_settings(
 fn describe_promotion(call: &Call, request: &proto::PromoteMirrorRequest) {
     let kind = if request.force { "forced" } else { "planned" };
     let whole = request.topics.is_empty().then(|| "all topics".to_owned());
+    let loss = request.accept_loss.then(|| "accepting loss".to_owned());
     let topics = request.topics.iter().map(|name| excerpt(name).to_string());
-    call.add_list(&mirror(&request.name), [kind.to_owned()].into_iter().chain(whole).chain(topics));
+    call.add_list(&mirror(&request.name), [kind.to_owned()].into_iter().chain(loss).chain(whole).chain(topics));
 }
 
 fn mirror(name: &str) -> String {

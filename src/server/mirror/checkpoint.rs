@@ -1,7 +1,7 @@
 //! Copies the offsets of groups and the start offsets of partitions, by checkpoints (rule M6).
 //!
 //! ```text
-//!   take ─► pending ─► reached ─► confirmed by the source ─► store offsets ─► move starts
+//!   take ─► pending ─► reached ─► confirmed by the source ─► store offsets ─► move starts ─► clear the mark
 //!     ▲        │
 //!     └─ void ─┘
 //! ```
@@ -41,15 +41,17 @@ use super::peers::{PartitionCopy, describe_copies, follow_starts};
 use super::survey::{NameMatcher, is_kafka_internal};
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
-use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, MetadataIndex, Offset, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
 use crate::base::quote::excerpt;
-use crate::broker::{Broker, CONSUMER_OFFSETS};
+use crate::broker::{Broker, CONSUMER_OFFSETS, SubmitError};
 use crate::client::KafkaCluster;
+use crate::controller::Command;
 use crate::coordinator::group::CopyOutcome;
 use crate::kafka_wire::Text;
 use crate::metadata::Image;
 use crate::metadata::mirrors::{ClientProperties, Mirror};
+use crate::metadata::record::RecordOrigin;
 use brokers::{Boundary, SourceBrokers};
 use delivery::Tickets;
 use groups::{GroupQuery, read_groups};
@@ -67,6 +69,9 @@ const PROMOTION_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long the source must stay unchanged before a planned promotion. Two readings are only milliseconds apart, so
 /// the attempts would otherwise go on until one fell between two requests of a running client.
 const PROMOTION_QUIET_TIME: Duration = Duration::from_secs(2);
+
+/// How long the controller may take to clear a mirror's mark. The next round tries again.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most skipped groups that a status names.
 const MAX_LISTED_GROUPS: usize = 100;
@@ -267,6 +272,12 @@ impl Checkpoints {
             if !starts.is_empty() {
                 follow_starts(round.broker, starts).await;
             }
+            if let Some(index) = rules::find_repaired_loss(checkpoint, &image, round.mirror)
+                && let Err(error) = Box::pin(clear_loss(round, index)).await
+            {
+                self.status.held_back_by = Some(format!("failed to record that the mirror has caught up: {error}"));
+                return Ok(None);
+            }
             self.status = describe(checkpoint, &outcomes);
             self.known = groups.into_iter().filter(|group| !group.is_share_group).map(|group| group.id).collect();
             return Ok(self.pending.take().map(|checkpoint| Applied { checkpoint, copies, outcomes }));
@@ -317,7 +328,8 @@ impl Checkpoints {
         }
 
         let ends = self.brokers.read_boundaries(&layout, &names, Boundary::End).await?;
-        Ok(Some(Checkpoint { began_at, scope, layout, starts, ends, groups }))
+        let loss_index = image.mirrors().local_loss(mirror.id).map(|loss| loss.index);
+        Ok(Some(Checkpoint { began_at, loss_index, scope, layout, starts, ends, groups }))
     }
 
     /// Decides whether a checkpoint is reached. Offsets only identify records within one history of a log, so the
@@ -361,6 +373,18 @@ impl Checkpoints {
             None => Verdict::Reached,
         })
     }
+}
+
+/// Makes the controller clear the mirror's mark, unless that is no longer the one at `index`.
+async fn clear_loss(round: Round<'_>, index: MetadataIndex) -> Result<(), SubmitError> {
+    let command = Command::ClearMirrorLoss { mirror: round.mirror.id, index };
+    let origin = RecordOrigin {
+        principal: "broker".to_owned(),
+        api: "ClearMirrorLoss".to_owned(),
+        reason: format!("mirror {} caught up after this cluster may have lost copied records", round.mirror.name),
+        ..RecordOrigin::default()
+    };
+    Box::pin(round.broker.submit(&command, &origin, COMMAND_TIMEOUT)).await.map(drop)
 }
 
 fn index_copies(copies: Vec<PartitionCopy>) -> Copies {

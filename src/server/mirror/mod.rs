@@ -34,11 +34,15 @@
 //!   offsets. The checkpoint is *reached* when, in every partition, the leader here, while the mirror is still its
 //!   writer, has a last stable offset at or above the end, and a `skipped_to` at or below the start. Only then are the
 //!   offsets stored, and after them the start offsets. A stopped partition, or a matching topic that has yet to be
-//!   created here, therefore holds back all of them.
+//!   created here, therefore holds back all of them. The entry by which this cluster may lose committed records of a
+//!   copy, other than a prefix, also *marks* the mirror with its index. The coordinator clears the mark by that index,
+//!   once it has stored a checkpoint that it began to read with the mark in its image.
 //! - **M7.** Promotion is one metadata entry that sets the phase of all chosen topics to `Promoting`. Each leader then
 //!   stops copying, waits for its log to commit, reports `final_end`, aborts what is still open, waits again, and
 //!   reports `is_promoted`. From then on the partition is an ordinary one. No epoch changes. A disaster recovery may
 //!   have lost an earlier promotion, so a transaction from before it stays open if its producer id is this cluster's.
+//!   The controller refuses any promotion while the mirror is marked, unless the operator accepts the loss. A restore
+//!   that takes a copy out of its mirror always needs that consent.
 //! - **M8.** A copied producer id is never one that this cluster may still allocate. Such a batch stops the partition.
 //! - **M9.** Nothing is written to the source. The command line swaps the roles of two clusters through their admin
 //!   APIs.

@@ -58,6 +58,11 @@ impl History {
         self.read_to.insert((topic, index), next);
     }
 
+    pub fn forget_reads(&mut self, topic: &'static str, index: PartitionIndex) {
+        self.reads.retain(|(name, partition, _)| (*name, *partition) != (topic, index));
+        self.read_to.remove(&(topic, index));
+    }
+
     /// Returns the number of records that the mirror has acknowledged in a topic.
     pub fn new_records(&self, topic: &str) -> usize {
         self.acknowledged.iter().filter(|it| !it.is_on_source && it.topic == topic).count()

@@ -234,11 +234,19 @@ async fn connect_to_mirror(mirroring: &Mirroring) -> KafkaCluster {
 /// Reads a partition of the mirror with `read_committed`, before and after the promotion, and records what it sees.
 pub async fn read(mirroring: &Mirroring, topic: &'static str, index: PartitionIndex) {
     let client = connect_to_mirror(mirroring).await;
-    let id = mirroring.mirror.topic_id(topic).expect("the mirror has the initial topics");
+    let mut id = mirroring.mirror.topic_id(topic).expect("the mirror has the initial topics");
     let mut requester = Requester::new(&client);
     let mut from = Offset(0);
     loop {
         sleep(2 * WATCH_INTERVAL).await;
+
+        // The records of a deleted copy would hide that its successor lacks them.
+        let Some(current) = mirroring.mirror.topic_id(topic) else { continue };
+        if current != id {
+            id = current;
+            from = Offset(0);
+            mirroring.history.borrow_mut().forget_reads(topic, index);
+        }
         from = from.max(mirroring.mirror.start(topic, index));
         match fetch_committed(&mut requester, topic, id, index, from).await {
             Ok((records, next)) => {
@@ -264,7 +272,9 @@ pub async fn watch_offsets(mirroring: &Mirroring, stage: Stage) {
             let Ok(copied) = requester.fetch_offset(&group, stage.input, index).await else { continue };
             mirroring.mirror.observe();
             mirroring.check(checks::check_start(mirroring, stage, index, start, copied));
-            if last_seen.insert(index, copied).unwrap_or_default() != copied {
+            if mirroring.lacks_output.get() {
+                last_seen.clear();
+            } else if last_seen.insert(index, copied).unwrap_or_default() != copied {
                 mirroring.trace.event(format_args!("{} has offset {copied} in {}-{index}", stage.group, stage.input));
                 mirroring.count("mirrored offsets", 1);
                 mirroring.check(checks::check_copied_offset(mirroring, stage, index, copied));

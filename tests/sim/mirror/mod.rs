@@ -13,6 +13,7 @@
 mod acls;
 mod checks;
 mod clients;
+mod deleted_copy;
 mod faults;
 mod incidents;
 mod observed_log;
@@ -113,6 +114,8 @@ pub struct Mirroring {
     /// Whether the suite wants the mirror to be paused.
     wants_pause: Cell<bool>,
     is_source_cut_off: Cell<bool>,
+    /// Whether `deleted_copy.rs` has deleted the output, and the metadata does not claim that it is back.
+    lacks_output: Cell<bool>,
     /// The event that the operator is waiting for, or `None` once the final checks have run.
     awaited: RefCell<Option<String>>,
     history: RefCell<History>,
@@ -133,6 +136,7 @@ impl Mirroring {
             is_calm: Cell::new(false),
             wants_pause: Cell::new(false),
             is_source_cut_off: Cell::new(false),
+            lacks_output: Cell::new(false),
             awaited: RefCell::new(Some("its start".to_owned())),
             history: RefCell::default(),
             counts: RefCell::default(),

@@ -278,19 +278,33 @@ pub async fn wait_until_promotable(mirroring: &Mirroring, topics: &[TopicId]) {
     }
 }
 
+/// Returns whether the mirror is marked. Crashes and recoveries mark it, although none of them loses a copied record.
+/// The operator therefore accepts the loss, and the checks still apply.
+pub fn has_local_loss(image: &Image) -> bool {
+    image.mirrors().iter().any(|mirror| image.mirrors().local_loss(mirror.id).is_some())
+}
+
+/// Returns the command that promotes the whole mirror.
+pub fn build_promotion(image: &Image, accepts_loss: bool) -> Command {
+    let mirror = image.mirrors().named(NAME).expect("the mirror exists before its promotion is due").id;
+    let linked = image.mirrors().topics_of(mirror).map(|(topic, _)| topic);
+    let topics = linked.filter(|topic| image.topics().get(*topic).is_some()).collect();
+    Command::PromoteMirror { mirror, topics, is_whole: true, checked_revision: None, accepts_loss }
+}
+
 async fn promote(mirroring: &Mirroring) {
     mirroring.announce("the controller to accept the promotion");
     let find_missing = |image: &Image| {
         let mirror = image.mirrors().named(NAME).expect("the mirror exists before its promotion is due");
-        let topics = image.mirrors().topics_of(mirror.id).map(|(topic, _)| topic).collect();
-        let command = Command::PromoteMirror { mirror: mirror.id, topics, is_whole: true, checked_revision: None };
-        (!mirror.is_promoted).then_some(command)
+        (!mirror.is_promoted).then(|| build_promotion(image, has_local_loss(image)))
     };
     mirroring.mirror.reconcile(find_missing).await;
 
+    // A deleted copy keeps its link while it can be restored.
     let is_promoted = || {
         let image = mirroring.mirror.image();
-        image.mirrors().topics().all(|(_, link)| link.phase == MirrorPhase::Promoted)
+        let is_deleted = |topic: TopicId| image.topics().get(topic).is_none();
+        image.mirrors().topics().all(|(topic, link)| link.phase == MirrorPhase::Promoted || is_deleted(topic))
     };
     mirroring.wait_for("all partitions to be promoted", is_promoted).await;
 }

@@ -63,7 +63,14 @@ async fn promote(mirroring: &Mirroring) {
     let phase = |image: &Image| image.mirrors().topic(topic).map(|link| link.phase);
     let find_missing = |image: &Image| {
         let mirror = image.mirrors().named(NAME).expect("the mirror has created the topic").id;
-        let command = Command::PromoteMirror { mirror, topics: vec![topic], is_whole: false, checked_revision: None };
+        let accepts_loss = operator::has_local_loss(image);
+        let command = Command::PromoteMirror {
+            mirror,
+            topics: vec![topic],
+            is_whole: false,
+            checked_revision: None,
+            accepts_loss,
+        };
         (phase(image) == Some(MirrorPhase::Copying)).then_some(command)
     };
     mirroring.mirror.reconcile(find_missing).await;

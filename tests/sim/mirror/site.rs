@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dohle::base::World;
 use dohle::base::ids::{ClusterIdentity, Offset, PartitionIndex, TopicId};
-use dohle::broker::{Broker, ControllerLink};
+use dohle::broker::{Broker, ControllerLink, SubmitError};
 use dohle::client::{ClientRuntime, KafkaCluster};
 use dohle::controller::Command;
 use dohle::metadata::Image;
@@ -174,12 +174,14 @@ impl Site {
         }
     }
 
-    async fn submit(&self, command: &Command) {
+    /// Submits a command once, and returns whether the controller is known to have accepted or rejected it.
+    pub async fn submit(&self, command: &Command) -> bool {
         let identities = (self.find_nodes)().into_iter().map(|(identity, _)| identity);
-        let Some(identity) = identities.max_by_key(|identity| identity.recovery) else { return };
+        let Some(identity) = identities.max_by_key(|identity| identity.recovery) else { return false };
         let addresses = self.hosts.iter().map(|host| format!("{host}:9093")).collect();
         let link = ControllerLink::new(self.world.clone(), identity, addresses);
         let result = link.submit(command, &RecordOrigin::default(), SUBMIT_TIMEOUT).await;
         self.trace.event(format_args!("got {result:?} for {command:?}"));
+        matches!(result, Ok(_) | Err(SubmitError::Rejected(_)))
     }
 }

@@ -1,7 +1,7 @@
 //! The mirror suite: a source on the hosts `n1` to `n3`, and a mirror on `n4` to `n6`. Each numbers its nodes from 1.
 //!
-//! Odd seeds plan the promotion, and even seeds force it. Most even seeds first have an incident at the source.
-//! [`choose_scenario`] lists the seeds that promote one topic first, swap the roles or copy ACLs.
+//! Odd seeds plan the promotion, and even seeds force it. Most even seeds first have an incident at the source, and
+//! one deletes a copy. [`choose_scenario`] lists the seeds that promote one topic first, swap the roles or copy ACLs.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -12,8 +12,8 @@ use futures_util::future::LocalBoxFuture;
 use super::faults::{Faults, MIRROR_HOSTS, SOURCE_HOSTS};
 use super::incidents::{self, Incident};
 use super::{
-    FRAGILE, Handover, INPUT, Mirroring, Plan, STEP_INTERVAL, Scenario, Site, acls, has_initial_topics, node_flags,
-    operate, partitions,
+    FRAGILE, Handover, INPUT, Mirroring, Plan, STEP_INTERVAL, Scenario, Site, acls, deleted_copy, has_initial_topics,
+    node_flags, operate, partitions,
 };
 use crate::accidents::test_cluster::Outcome;
 use crate::hosts::Hosts;
@@ -54,6 +54,7 @@ pub const COVERAGE: Coverage = Coverage {
         "corrupt source batches",
         "oversized source batches",
         "old-format source batches",
+        "deleted copies",
         "killed nodes",
         "machine crashes",
         "frozen nodes",
@@ -75,7 +76,7 @@ pub fn run(seed: u64, trace: Trace) -> Report {
         _ => None,
     };
     let mut run = Run::new(seed, &trace);
-    let outcome = run.simulate(incident);
+    let outcome = run.simulate(incident, seed % 24 == 4);
     let violations = Vec::from_iter(outcome.err());
     for violation in &violations {
         trace.with_source("CHECK").event_at(run.hosts.sim.elapsed().as_micros(), violation);
@@ -133,7 +134,7 @@ impl Run<'_> {
         Self { hosts, mirroring: Rc::new(mirroring), faults, rng, errors }
     }
 
-    fn simulate(&mut self, incident: Option<Incident>) -> Outcome {
+    fn simulate(&mut self, incident: Option<Incident>, deletes_copy: bool) -> Outcome {
         for index in SOURCE_HOSTS.chain(MIRROR_HOSTS) {
             self.faults.start_node(&mut self.hosts, index);
         }
@@ -148,6 +149,10 @@ impl Run<'_> {
         if let Some(incident) = incident {
             self.faults.end(&mut self.hosts, &self.mirroring);
             incidents::cause(self, incident).map_err(|reason| format!("{incident:?}: {reason}"))?;
+        }
+        if deletes_copy {
+            self.faults.end(&mut self.hosts, &self.mirroring);
+            deleted_copy::cause(self).map_err(|reason| format!("a deleted copy: {reason}"))?;
         }
 
         // The faults continue for a while, so that they also meet the promotion and the clients after it.

@@ -28,7 +28,6 @@ fn mirrored_shard() -> TestShard {
         is_promoted: false,
         is_recovered: false,
         revision: 0,
-        has_deleted_copy: false,
     };
     apply(&mut shard, MirrorRecord::Set(Arc::new(mirror)));
     let link = MirrorRecord::TopicLinked {

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
 use crate::client::TopicPartition;
 use crate::kafka_wire::Text;
 use crate::metadata::Image;
@@ -14,6 +14,8 @@ use crate::partition::MirrorPosition;
 #[derive(Clone, Debug)]
 pub(super) struct Checkpoint {
     pub began_at: WallMillis,
+    /// The index of the mark that the mirror had before the reading began.
+    pub loss_index: Option<MetadataIndex>,
     pub scope: Scope,
     pub layout: Layout,
     /// A partition that was created during the reading has no start.

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::reading::{Checkpoint, Copies, Layout, Prefix, Scope, SourceGroups};
-use crate::base::ids::{Offset, PartitionIndex, TopicId};
+use crate::base::ids::{MetadataIndex, Offset, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
 use crate::broker::CONSUMER_OFFSETS;
 use crate::client::TopicPartition;
@@ -170,6 +170,22 @@ fn find_lag(partition: &TopicPartition, end: Offset, position: Option<&MirrorPos
     (last_stable < end).then(|| {
         format!("a transaction is open in {partition} from offset {last_stable}; finish or abort it at the source")
     })
+}
+
+/// Returns the index of the mirror's mark, if a reached checkpoint proves that the lost records are back.
+///
+/// Its ends must have been read after the loss. They are then at least those of every earlier checkpoint. So it also
+/// covers the groups that it no longer contains, and offsets that another coordinator has stored or is still storing.
+pub(super) fn find_repaired_loss(checkpoint: &Checkpoint, image: &Image, mirror: &Mirror) -> Option<MetadataIndex> {
+    let loss = image.mirrors().local_loss(mirror.id).filter(|loss| Some(loss.index) == checkpoint.loss_index)?;
+
+    // A checkpoint does not wait for a topic whose name is in use here. A client can take the name of a deleted copy.
+    let copied = checkpoint.scope.names();
+    let is_missing = |name: &Text| {
+        let is_wanted = name.as_str() != CONSUMER_OFFSETS.name && !image.mirrors().was_promoted(mirror.id, name);
+        is_wanted && !copied.contains(name) && loss.may_include(name)
+    };
+    (!checkpoint.layout.topics.keys().any(is_missing)).then_some(loss.index)
 }
 
 /// Returns the parts of the source's logs that a checkpoint has seen.

@@ -21,7 +21,7 @@ use crate::kafka_wire::messages::offset_fetch::{
 };
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::mirrors::{
-    Mirror, MirrorPhase, MirrorProgress, MirrorRecord, MirrorStop, NameFilter, PartitionWriter, StopReason,
+    LocalLoss, Mirror, MirrorPhase, MirrorProgress, MirrorRecord, MirrorStop, NameFilter, PartitionWriter, StopReason,
 };
 use crate::metadata::partitions::Partition;
 use crate::metadata::{Image, MetadataRecord};
@@ -82,7 +82,6 @@ impl Fixture {
             is_promoted: false,
             is_recovered: false,
             revision: 0,
-            has_deleted_copy: false,
         };
         let position = MirrorPosition {
             leader_epoch: LeaderEpoch(0),
@@ -110,6 +109,7 @@ impl Fixture {
         let group = SourceGroup { offsets, ..Default::default() };
         let checkpoint = Checkpoint {
             began_at: WallMillis(0),
+            loss_index: None,
             scope: Scope::of(&image, &mirror),
             layout,
             starts: [(partition("input"), Offset(10)), (partition("output"), Offset(10))].into(),
@@ -263,6 +263,27 @@ fn a_checkpoint_needs_every_partition_that_may_have_output() {
         let hold = rules::find_hold(&it.image, &it.mirror, scope, layout, &it.second.layout)?;
         Some(if hold.needs_sync { format!("sync: {}", hold.reason) } else { hold.reason })
     });
+}
+
+#[test]
+fn only_a_checkpoint_that_was_read_after_a_loss_and_has_its_topics_repairs_it() {
+    // Each row has the mark that the reading saw, the lost topic, and a topic of the source that has no copy.
+    for (seen, lost, left_out, is_repaired) in [
+        (Some(7), "output", None, true),
+        (None, "output", None, false),
+        (Some(6), "output", None, false),
+        (Some(7), "taken", Some("taken"), false),
+        (Some(7), "output", Some("taken"), true),
+        (Some(7), "gone", None, true),
+    ] {
+        let mut it = Fixture::new();
+        let loss = Some(LocalLoss::extend(None, MetadataIndex(7), [Arc::<str>::from(lost)]));
+        it.apply(MirrorRecord::LossChanged { mirror: MIRROR, loss });
+        it.checkpoint.loss_index = seen.map(MetadataIndex);
+        it.checkpoint.layout.topics.extend(left_out.map(|name: &str| (Text::from(name), listed(OTHER))));
+        let repaired = rules::find_repaired_loss(&it.checkpoint, &it.image, &it.mirror);
+        assert_eq!(repaired, is_repaired.then_some(MetadataIndex(7)), "{seen:?}, {lost}, {left_out:?}");
+    }
 }
 
 #[test]

@@ -130,6 +130,11 @@ pub(super) fn combine(
     starts: &BTreeMap<PartitionKey, Offset>,
     mut ends: BTreeMap<PartitionKey, Offset>,
 ) -> Result<Offsets, HintedError> {
+    // The ends here do not cover the offsets of a marked mirror, and a restore would make its copies writable.
+    let mirrors = image.mirrors();
+    if let Some(mirror) = mirrors.iter().find(|mirror| !mirror.is_promoted && mirrors.local_loss(mirror.id).is_some()) {
+        return Err(HintedError::new(format!("mirror {} has yet to catch up after a loss of records", mirror.name)));
+    }
     for topic in tiered_topics(image) {
         if topic.partitions().any(|(index, _)| !ends.contains_key(&(topic.id, index))) {
             return Err(HintedError::new(format!("topic {} has just changed", topic.name)));

@@ -16,6 +16,7 @@ use crate::coordinator::registry::noop_record;
 use crate::kafka_wire::Text;
 use crate::metadata::acls::{Acl, Effect, Operation, PatternType, ResourceType};
 use crate::metadata::configs::{ConfigScope, REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE};
+use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorRecord};
 use crate::metadata::partitions::Partition;
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use crate::metadata::remote::{RemoteLog, RemoteRecord, RemoteSegments, UploadId};
@@ -239,6 +240,19 @@ fn a_reading_caps_offsets_and_needs_the_end_of_every_tiered_partition() {
 
     ends.remove(&(OUTPUT, FIRST));
     assert!(combine(&image, WallMillis(0), groups, &starts, ends).is_err());
+}
+
+#[test]
+fn no_reading_is_taken_while_a_mirror_may_lack_the_output_for_its_offsets() {
+    let mut image = source_image();
+    apply(&mut image, MetadataRecord::Mirror(MirrorRecord::Set(Mirror::example().into())));
+    let ends = BTreeMap::from([((INPUT, FIRST), Offset(20)), ((OUTPUT, FIRST), Offset(0))]);
+    for loss in [Some(LocalLoss::default()), None] {
+        let is_marked = loss.is_some();
+        apply(&mut image, MetadataRecord::Mirror(MirrorRecord::LossChanged { mirror: Mirror::example().id, loss }));
+        let reading = combine(&image, WallMillis(0), committed(&[(INPUT, 20)]), &BTreeMap::new(), ends.clone());
+        assert_eq!(reading.is_err(), is_marked);
+    }
 }
 
 #[test]

@@ -1,0 +1,108 @@
+//! Marks a mirror when this cluster may have lost committed records of its copies, and refuses its promotion while the
+//! mark is set (M6, M7).
+//!
+//! A checkpoint proves that the output for the groups' offsets was here when it was reached. If this cluster loses that
+//! output later, an application that starts here skips input, until the mirror has copied the output again.
+//!
+//! [`mark`] inspects the records of every command, so no command has to know about mirrors. The end of a committed log
+//! moves back only if its topic is deleted or restored, or if a partition gets a new unclean epoch. Every election of a
+//! log that is not known to be intact starts one, and so does an adoption of strays. A recovery of the metadata does
+//! not pass through the controller, so `metadata/recovery.rs` sets the mark itself.
+//!
+//! The loss of a prefix sets no mark, because no mirror copies a prefix again. Retention drops one, and so does
+//! switching tiering off.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::draft::Draft;
+use super::{Rejection, RejectionCode};
+use crate::base::ids::{MetadataIndex, MirrorId, PartitionIndex, TopicId};
+use crate::base::mutants::Mutant;
+use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorRecord};
+use crate::metadata::partitions::PartitionState;
+use crate::metadata::{Image, MetadataRecord};
+
+/// Marks the mirrors whose copies may have lost records by what the draft has changed since `before`.
+pub(super) fn mark(draft: &mut Draft<'_>, before: &Image) {
+    if before.mirrors().is_empty() || Mutant::LocalLossForgotten.is_enabled() {
+        return;
+    }
+    let after = draft.image().mirrors().clone();
+    let mut damaged: BTreeMap<MirrorId, BTreeSet<Arc<str>>> = BTreeMap::new();
+    for topic in draft.records().iter().filter_map(|record| find_damaged(before, record)) {
+        // A topic that the command has only just created has lost nothing. A purged one has no link any more, and a
+        // restored one may have left its mirror.
+        let Some(old_link) = before.mirrors().topic(topic) else { continue };
+        let link = after.topic(topic).unwrap_or(old_link);
+        if link.awaits_promotion() && after.get(link.mirror).is_some_and(|mirror| !mirror.is_promoted) {
+            damaged.entry(link.mirror).or_default().insert(Arc::clone(&link.source_name));
+        }
+    }
+
+    for (mirror, names) in damaged {
+        let loss = Some(LocalLoss::extend(after.local_loss(mirror), draft.env.index, names));
+        draft.record(MetadataRecord::Mirror(MirrorRecord::LossChanged { mirror, loss }));
+    }
+}
+
+/// Returns the topic that may lack some of its latest committed records after `record`.
+fn find_damaged(before: &Image, record: &MetadataRecord) -> Option<TopicId> {
+    let is_unclean = |topic: TopicId, index: PartitionIndex, state: &PartitionState| {
+        let old = before.topics().get(topic).and_then(|topic| topic.partition(index));
+        state.unclean_epoch != old.and_then(|old| old.state.unclean_epoch)
+    };
+    match record {
+        // A restored copy lacks what was copied after its deletion.
+        MetadataRecord::TopicDeleted { topic }
+        | MetadataRecord::TopicSoftDeleted { topic, .. }
+        | MetadataRecord::TopicRestored { topic, .. } => Some(*topic),
+        MetadataRecord::PartitionsChanged { topic, changes } => {
+            changes.iter().any(|change| is_unclean(*topic, change.partition, &change.state)).then_some(*topic)
+        }
+        MetadataRecord::PartitionsReassigned { topic, partitions } => {
+            partitions.iter().any(|(index, partition)| is_unclean(*topic, *index, &partition.state)).then_some(*topic)
+        }
+        MetadataRecord::PartitionsCreated { topic, partitions, .. } => {
+            partitions.iter().any(|partition| partition.state.unclean_epoch.is_some()).then_some(*topic)
+        }
+        _ => None,
+    }
+}
+
+/// Clears a mirror's mark if it is still the one at `index`. A newer one needs a newer checkpoint.
+pub(super) fn clear(draft: &mut Draft<'_>, mirror: MirrorId, index: MetadataIndex) {
+    if draft.image().mirrors().local_loss(mirror).is_some_and(|loss| loss.index == index) {
+        draft.record(MetadataRecord::Mirror(MirrorRecord::LossChanged { mirror, loss: None }));
+    }
+}
+
+/// Fails if the mirror is marked, unless the promotion is a repetition that has nothing left to do.
+///
+/// This applies to any topic, because its offsets can stand for output in any other. It also applies to a planned
+/// promotion, whose check may be older than the loss.
+pub(super) fn check_promotion(
+    image: &Image,
+    mirror: &Mirror,
+    topics: &[TopicId],
+    is_whole: bool,
+) -> Result<(), Rejection> {
+    let Some(loss) = image.mirrors().local_loss(mirror.id) else { return Ok(()) };
+    let has_copy = topics.iter().filter_map(|topic| image.mirrors().topic(*topic)).any(|link| link.awaits_promotion());
+    if mirror.is_promoted || !(is_whole || has_copy) {
+        return Ok(());
+    }
+
+    // A recovered mirror never copies again, so waiting cannot help.
+    let name = &mirror.name;
+    let waiting = if mirror.is_recovered {
+        String::new()
+    } else {
+        format!("If the source works, wait for `dohle mirror status {name} --wait`, and try again. ")
+    };
+    Err(RejectionCode::PolicyViolation.because(format!(
+        "mirror {name} was not promoted, because {loss}, and the mirror has not caught up since. Any group offsets \
+         that it has copied may stand for that output, so an application could skip input. {waiting}To promote now, \
+         use `--force --accept-loss`, and then move the groups back with `dohle group reset`."
+    )))
+}

@@ -1,0 +1,201 @@
+//! Tests of the mark that a mirror gets when this cluster may have lost copied records.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::mirrors::{Site, restore, source};
+use super::world::{registration, text_id};
+use crate::base::ids::{
+    IncarnationId, LeaderEpoch, LogEnd, LogState, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId,
+};
+use crate::controller::{AdoptStrays, Command, RejectionCode, is_promoted_by_restore};
+use crate::metadata::mirrors::{LocalLoss, MirrorPhase};
+use crate::metadata::nodes::{LogReport, Registration, StrayTopic};
+
+const FIRST: PartitionIndex = PartitionIndex(0);
+const END: LogEnd = LogEnd { epoch: LeaderEpoch(0), offset: Offset(7) };
+
+fn find_loss(site: &Site) -> Option<LocalLoss> {
+    site.world.image.mirrors().local_loss(site.mirror).cloned()
+}
+
+/// Returns the command of a coordinator that has seen the current mark.
+fn clear(site: &Site) -> Command {
+    let index = find_loss(site).map_or(MetadataIndex(0), |loss| loss.index);
+    Command::ClearMirrorLoss { mirror: site.mirror, index }
+}
+
+/// Deletes the copy of `orders`, lets the mirror create it again, and returns the id of the deleted one.
+fn copy_again(site: &mut Site) -> TopicId {
+    let deleted = site.orders;
+    site.delete(deleted);
+    assert_eq!(site.sync(vec![source("orders", 2)], None), []);
+    site.orders = site.id("orders");
+    deleted
+}
+
+/// Restarts the only replica of a topic's first partition, which then leads again with a log in `state`.
+fn restart(site: &mut Site, topic: TopicId, state: LogState) {
+    let read_state = |site: &Site| site.world.image.topics().get(topic).unwrap().partition(FIRST).unwrap().state;
+    let node = read_state(site).leader.unwrap();
+    let previous = site.world.epoch(node);
+    site.world.fence(node.0);
+    let incarnation = IncarnationId(text_id(&format!("again-{}", site.world.index)));
+    site.world.join(Registration { incarnation, ..registration(node.0) }, Some(previous));
+
+    let report = LogReport { leader_epoch: read_state(site).leader_epoch, state, end: Some(END) };
+    let log_reports = Arc::new(BTreeMap::from([((topic, FIRST), report)]));
+    site.world.run_ok(Command::ReportLogs { node, epoch: site.world.epoch(node), log_reports });
+    assert_eq!(read_state(site).leader, Some(node));
+}
+
+fn restart_copy(site: &mut Site, state: LogState) {
+    let orders = site.orders;
+    restart(site, orders, state);
+}
+
+fn delete_without_grace(site: &mut Site) {
+    site.world.defaults.delete_grace_ms = 0;
+    copy_again(site);
+}
+
+fn restore_older_copy(site: &mut Site) {
+    let older = copy_again(site);
+    site.repeat(&clear(site));
+    site.repeat(&restore(older, None, Some(site.orders)));
+    site.orders = older;
+}
+
+fn restore_after_checkpoint(site: &mut Site) {
+    site.delete(site.orders);
+    site.repeat(&clear(site));
+    site.repeat(&restore(site.orders, None, None));
+}
+
+fn adopt_partition(site: &mut Site) {
+    let partitions = BTreeMap::from([(PartitionIndex(2), END)]);
+    let stray = StrayTopic { name: "orders".to_owned(), partitions, ..StrayTopic::default() };
+    let strays = Arc::new(BTreeMap::from([(site.orders, stray)]));
+    let node = NodeId(1);
+    site.world.run_ok(Command::ReportStrays { node, epoch: site.world.epoch(node), strays });
+    let adoption = AdoptStrays { topic: site.orders, name: None, configs: Vec::new(), allow_deleted_records: false };
+    site.world.run_ok(Command::AdoptStrays(adoption));
+}
+
+type Event = fn(&mut Site);
+
+#[test]
+fn each_way_to_lose_copied_records_prevents_a_promotion_until_the_loss_is_accepted() {
+    let events: [Event; 8] = [
+        |site| _ = copy_again(site),
+        delete_without_grace,
+        restore_older_copy,
+        restore_after_checkpoint,
+        |site| restart_copy(site, LogState::MaybeTruncated),
+        |site| restart_copy(site, LogState::Truncated),
+        adopt_partition,
+        |site| site.world.recover(&[]),
+    ];
+    for (row, event) in events.into_iter().enumerate() {
+        for is_whole in [false, true] {
+            let mut site = Site::new();
+            event(&mut site);
+            let forced = site.force(&[site.orders], is_whole);
+            for command in [forced.clone(), forced.clone().dry_run_if(true)] {
+                let message = site.world.run(&command).1.unwrap_err().message;
+                assert!(message.contains("records of topic orders"), "row {row}: {message}");
+                assert_eq!(message.contains("--wait"), !site.world.recovery.has_happened(), "row {row}: {message}");
+            }
+            assert_eq!(site.run(&site.promote(&[site.orders], is_whole)), Err(RejectionCode::PolicyViolation));
+
+            site.repeat(&site.accept(&[site.orders], is_whole));
+            assert_eq!(site.phase(site.orders), MirrorPhase::Promoting, "row {row}");
+            site.repeat(&forced);
+        }
+    }
+}
+
+#[test]
+fn an_event_that_loses_no_copied_record_sets_no_mark() {
+    let events: [Event; 5] = [
+        |site| restart_copy(site, LogState::Intact),
+        |site| assert_eq!(site.sync(vec![source("orders", 3), source("bills", 1)], None), []),
+        |site| {
+            let local = site.create_local("local");
+            restart(site, local, LogState::Truncated);
+            site.delete(local);
+        },
+        |site| {
+            site.repeat(&site.force(&[site.orders], false));
+            site.delete(site.orders);
+        },
+        |site| {
+            let older = copy_again(site);
+            site.repeat(&clear(site));
+            site.repeat(&restore(older, Some("saved"), None));
+        },
+    ];
+    for (row, event) in events.into_iter().enumerate() {
+        let mut site = Site::new();
+        event(&mut site);
+        assert_eq!(find_loss(&site), None, "row {row}");
+    }
+}
+
+#[test]
+fn only_a_coordinator_that_has_seen_the_latest_loss_clears_the_mark() {
+    let mut site = Site::new();
+    site.sync(vec![source("bills", 1)], None);
+    copy_again(&mut site);
+    let late = clear(&site);
+    site.delete(site.id("bills"));
+    site.repeat(&late);
+    site.repeat(&Command::PauseMirror { mirror: site.mirror });
+    let loss = find_loss(&site).unwrap();
+    assert_eq!(loss.to_string(), "this cluster may have lost copied records of topics bills, orders");
+
+    site.repeat(&clear(&site));
+    site.repeat(&site.force(&[site.orders], true));
+}
+
+#[test]
+fn the_loss_of_one_topic_prevents_the_promotion_of_each_other_one() {
+    let mut site = Site::new();
+    site.sync(vec![source("bills", 1), source("refunds", 1)], None);
+    site.delete(site.id("bills"));
+    assert_eq!(site.run(&site.force(&[site.orders], false)), Err(RejectionCode::PolicyViolation));
+    site.repeat(&site.accept(&[site.orders], false));
+    assert_eq!(site.run(&site.force(&[site.id("refunds")], false)), Err(RejectionCode::PolicyViolation));
+}
+
+#[test]
+fn a_mark_names_a_bounded_number_of_topics() {
+    let mut site = Site::new();
+    let names: Vec<String> = (0..=LocalLoss::MAX_TOPICS).map(|number| format!("t{number}")).collect();
+    site.sync(names.iter().map(|name| source(name, 1)).collect(), None);
+    for name in &names {
+        assert!(find_loss(&site).is_none_or(|loss| !loss.may_include(name)), "{name} is not lost yet");
+        site.delete(site.id(name));
+    }
+    let loss = find_loss(&site).unwrap();
+    assert_eq!(loss.topics.len(), LocalLoss::MAX_TOPICS);
+    assert!(names.iter().all(|name| loss.may_include(name)) && loss.to_string().ends_with("and others"), "{loss}");
+
+    // The harness compares the hash with that of a snapshot, which has no trace of the mark.
+    site.repeat(&Command::DeleteMirror { mirror: site.mirror, delete_topics: true });
+}
+
+#[test]
+fn a_restore_counts_as_a_promotion_if_the_copy_cannot_return_to_its_mirror() {
+    let mut site = Site::new();
+    let local = site.create_local("local");
+    site.delete(local);
+    site.delete(site.orders);
+    let is_promoted = |site: &Site| {
+        let restores = [(site.orders, "orders"), (site.orders, "saved"), (local, "saved")];
+        restores.map(|(topic, name)| is_promoted_by_restore(&site.world.image, topic, name))
+    };
+    assert_eq!(is_promoted(&site), [false, true, false]);
+    site.repeat(&Command::DeleteMirror { mirror: site.mirror, delete_topics: false });
+    assert_eq!(is_promoted(&site), [true, true, false]);
+}
