@@ -437,6 +437,14 @@ fn a_wholly_tiered_replica_needs_no_store_after_a_power_loss() {
 
 /// Uploads the four batches of a transaction of `PRODUCER`, whose marker follows the remote end.
 async fn upload(store: &MemoryStore, aborted: Vec<AbortedTransaction>) -> (RemoteAccess, RemoteLog) {
+    upload_with(store, aborted, &remote_state().producers).await
+}
+
+async fn upload_with(
+    store: &MemoryStore,
+    aborted: Vec<AbortedTransaction>,
+    snapshot: &[ProducerEntry],
+) -> (RemoteAccess, RemoteLog) {
     let access = RemoteAccess::for_tests(Arc::new(store.clone()));
     let bucket = access.bucket().unwrap();
     let key = (TOPIC, INDEX);
@@ -447,8 +455,7 @@ async fn upload(store: &MemoryStore, aborted: Vec<AbortedTransaction>) -> (Remot
         let bytes: Bytes = batch.parts().into_iter().flat_map(|part| part.iter().copied()).collect();
         writer.write(bytes).await.unwrap();
     }
-    let snapshot = remote_state().producers;
-    let segment = writer.finish(REMOTE_END, WallMillis(0), aborted, &snapshot).await.unwrap();
+    let segment = writer.finish(REMOTE_END, WallMillis(0), aborted, snapshot).await.unwrap();
     let epochs = [EpochStart { epoch: REMOTE_EPOCH, start: Offset(0) }];
     let list = SegmentList::next(None, id, REMOTE_EPOCH, Offset(0), Some((segment, &epochs[..])));
     let segments = bucket.write_list(key, &list).await.unwrap();
@@ -467,6 +474,15 @@ async fn a_state_without_a_usable_snapshot_is_replayed_from_the_remote_batches()
         let last = state.producers.last().unwrap();
         assert_eq!((state.epoch, last.last_sequence, last.txn_start), (Some(REMOTE_EPOCH), last_sequence, None));
     }
+}
+
+#[tokio::test]
+async fn the_loss_of_a_restored_snapshot_does_not_bring_back_the_producers_of_another_cluster() {
+    let store = MemoryStore::default();
+    let (access, remote) = upload_with(&store, Vec::new(), &[]).await;
+    store.objects().retain(|key, _| !key.ends_with(".snapshot"));
+    let state = StartState::load(&access, (TOPIC, INDEX), remote, REMOTE_END, context().moment()).await.unwrap();
+    assert_eq!((state.epoch, state.producers.len()), (Some(REMOTE_EPOCH), 0));
 }
 
 #[tokio::test]

@@ -6,14 +6,17 @@ use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread;
 use std::time::Duration;
 
+use bytes::Bytes;
+use dohle::base::ids::{ProducerEpoch, ProducerId};
+use dohle::record::BatchBuilder;
 use rdkafka::producer::Producer;
 use rustix::process::Signal;
 use serde_json::json;
 
 use super::topics::{
-    COMPACTED, ORDERS, TRIMMED, TRIMMED_START, append, assert_read_only, commit, fill_compacted, fill_orders,
-    fill_trimmed, find_leaders, read_commit, read_logs, set_setting, topic_id, trim, wait_for_committed_orders,
-    wait_for_copy, wait_for_logs, wait_for_markers, wait_for_setting,
+    COMPACTED, ORDERS, TRIMMED, TRIMMED_START, append, append_batch, assert_read_only, commit, fill_compacted,
+    fill_orders, fill_trimmed, find_leaders, read_commit, read_logs, set_setting, topic_id, trim,
+    wait_for_committed_orders, wait_for_copy, wait_for_logs, wait_for_markers, wait_for_setting,
 };
 use super::{
     MIRROR, SETTINGS, assert_promotion_is_refused, promote, promote_with, run, run_mirror, wait_for_status,
@@ -22,6 +25,7 @@ use super::{
 use crate::clients::transactions::{begin_with, read_committed_through};
 use crate::cluster::Cluster;
 use crate::health::{json_at, wait_for_output};
+use crate::kafka_api::wire::now;
 use crate::process::{DOHLE, Server, TIMEOUT, eventually, poll_until};
 use crate::security::commands::{Outcome, shell};
 
@@ -183,6 +187,28 @@ fn a_slow_producer_prevents_a_planned_promotion() {
     outcome.assert_fails(5, "was not promoted");
     promote(&target, 1);
     wait_for_copy(&source, &target, ORDERS);
+}
+
+#[test]
+fn a_producer_with_the_id_of_a_copied_one_loses_no_record() {
+    let first_batch = |value: &[u8]| -> Bytes {
+        let builder = BatchBuilder::idempotent(ProducerId(7), ProducerEpoch(0), 0);
+        let batch = builder.record(now(), None, Some(value), &[]).build();
+        batch.parts().map(|part| &part[..]).concat().into()
+    };
+    let source = Cluster::start(1, &SETTINGS);
+    let target = Cluster::start(1, &SETTINGS);
+    run(&source, &format!("topic create {ORDERS} --partitions 1")).ok();
+    append_batch(&source, ORDERS, &first_batch(b"copied"));
+    run_mirror(&target, "create", &format!("--from {}", source.bootstrap())).ok();
+    wait_for_copy(&source, &target, ORDERS);
+    promote(&target, 1);
+
+    // The batch has the id, the epoch and the sequence of the copied one. Only its own retry is a duplicate.
+    let local = first_batch(b"written here");
+    append_batch(&target, ORDERS, &local);
+    append_batch(&target, ORDERS, &local);
+    assert_eq!(read_logs(&target, ORDERS)[0].end, 2);
 }
 
 /// Starts a swap that an open transaction holds up, and interrupts it. Returns its exit code and its error output.

@@ -228,7 +228,7 @@ fn try_append(cluster: &Cluster, topic: &str, batch: &Bytes) -> Option<ErrorCode
 }
 
 #[track_caller]
-fn append_batch(cluster: &Cluster, topic: &str, batch: &Bytes) {
+pub(super) fn append_batch(cluster: &Cluster, topic: &str, batch: &Bytes) {
     let send = || try_append(cluster, topic, batch);
     poll_until(&format!("{topic} accepts a record"), send, |code| *code == Some(ErrorCode::None));
 }
