@@ -48,9 +48,9 @@ pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> 
 /// Picks the cluster's first producer id at random. It leaves 2^32 ids below it for Kafka, and as many above it before
 /// the transactional bit. All ids are therefore below 2^53, so JSON tools can read them without rounding.
 ///
-/// Adopted and mirrored logs contain another cluster's producer ids. If this cluster reused them, a new batch could be
-/// mistaken for a duplicate and dropped. Rule M8 accepts the ids that are already allocated here as this cluster's
-/// own, so the low bits are random too.
+/// Adopted logs contain another cluster's producer ids. If this cluster reused them, a new batch could be mistaken for
+/// a duplicate and dropped. Rule M7 takes the ids that are already allocated here for this cluster's own, so the low
+/// bits are random too.
 pub(crate) fn first_producer_id(bootstrap: BootstrapId) -> ProducerId {
     let random = u128::from_be_bytes(bootstrap.0.0);
     let high = 1 + (random & 0xf_ffff) as i64 % 0xf_fffe;

@@ -116,7 +116,7 @@ pub(super) fn end_copying(draft: &mut Draft<'_>, topics: &[TopicId]) {
     }
 }
 
-/// Gives a topic a new link, which has no progress.
+/// Gives a topic a new link, which has no progress apart from each partition's `promoted_end`.
 pub(super) fn link_topic(
     draft: &mut Draft<'_>,
     topic: TopicId,

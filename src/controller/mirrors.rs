@@ -415,7 +415,9 @@ fn merge(phase: MirrorPhase, stored: MirrorProgress, reported: MirrorProgress, n
             // The first end stays. A later leader's log may already contain the markers of the promotion.
             let final_end = stored.final_end.or(reported.final_end);
             let is_promoted = reported.is_promoted && final_end.is_some();
-            MirrorProgress { final_end, is_promoted, stop: stored.stop.filter(|_| !is_promoted), ..stored }
+            let promoted_end = if is_promoted { reported.promoted_end } else { stored.promoted_end };
+            let stop = stored.stop.filter(|_| !is_promoted);
+            MirrorProgress { final_end, is_promoted, promoted_end, stop, ..stored }
         }
         MirrorPhase::Promoting | MirrorPhase::Promoted => stored,
     }

@@ -28,9 +28,10 @@ impl Image {
                     phase: *phase,
                     partitions: OrdMap::new(),
                 };
+                let kept = self.mirrors.topic(*topic).map(list_lasting_progress).unwrap_or_default();
                 self.unlink_topic(*topic);
                 self.put_link(*topic, link);
-                Ok(())
+                self.change_progress(*topic, &kept)
             }
             MirrorRecord::PhaseChanged { topics, phase } => {
                 topics.iter().try_for_each(|topic| self.change_phase(*topic, *phase))
@@ -190,6 +191,13 @@ impl Image {
     }
 }
 
+/// Returns the progress that the topic's next link keeps, because the copied batches stay in the logs (M8).
+fn list_lasting_progress(link: &MirroredTopic) -> Vec<(PartitionIndex, MirrorProgress)> {
+    let promoted = link.reported().filter(|(_, progress)| progress.promoted_end.is_some());
+    let reset = |old: MirrorProgress| MirrorProgress { promoted_end: old.promoted_end, ..MirrorProgress::default() };
+    promoted.map(|(index, progress)| (index, reset(progress))).collect()
+}
+
 /// Leaves out the client properties, so that a backup without them has the same hash.
 fn mirror_digest(mirror: &Mirror) -> Digest {
     let spec = &mirror.spec;
@@ -211,7 +219,8 @@ fn link_digest(topic: TopicId, link: &MirroredTopic) -> Digest {
 }
 
 fn progress_digest(topic: TopicId, index: PartitionIndex, progress: MirrorProgress) -> Digest {
-    let MirrorProgress { source_epoch, skipped_to, lost_at, complete_at, stop, final_end, is_promoted } = progress;
+    let MirrorProgress { source_epoch, skipped_to, lost_at, complete_at, stop, final_end, is_promoted, promoted_end } =
+        progress;
     let numbers = [
         source_epoch.map(|epoch| i64::from(epoch.0)),
         Some(skipped_to.0),
@@ -222,6 +231,7 @@ fn progress_digest(topic: TopicId, index: PartitionIndex, progress: MirrorProgre
         final_end.map(|end| end.0),
     ];
     let digest = Digest::new(DigestKind::MirrorProgress).bytes(&topic.0.0).pair(index.0 as u32, is_promoted.into());
+    let digest = promoted_end.map_or(digest, |end| digest.pair(1, end.epoch.0 as u32).word(end.offset.0 as u64));
     numbers.into_iter().fold(digest, |digest, it| digest.word(it.is_some().into()).word(it.unwrap_or(0) as u64))
 }
 

@@ -13,7 +13,7 @@ use super::mirrors::{
 };
 use super::security_codec::{decode_acl, encode_acl};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, MetadataIndex, MirrorId, Offset, PartitionIndex, TopicId, Uuid};
+use crate::base::ids::{LeaderEpoch, LogEnd, MetadataIndex, MirrorId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::grpc::metadata as proto;
 use proto::mirror_record::Change;
 
@@ -161,6 +161,8 @@ pub(crate) fn encode_progress(index: PartitionIndex, progress: MirrorProgress) -
         stop: progress.stop.map(|stop| proto::MirrorStop { reason: stop.reason as u32, offset: stop.offset.0 }),
         final_end: progress.final_end.map(|end| end.0),
         is_promoted: progress.is_promoted,
+        promoted_epoch: progress.promoted_end.map_or(0, |end| end.epoch.0),
+        promoted_end: progress.promoted_end.map(|end| end.offset.0),
     }
 }
 
@@ -173,6 +175,7 @@ pub(crate) fn decode_progress(it: &proto::MirrorProgress) -> Result<(PartitionIn
         stop: it.stop.as_ref().map(decode_stop).transpose()?,
         final_end: it.final_end.map(Offset),
         is_promoted: it.is_promoted,
+        promoted_end: it.promoted_end.map(|end| LogEnd { epoch: LeaderEpoch(it.promoted_epoch), offset: Offset(end) }),
     };
     Ok((PartitionIndex(it.partition), progress))
 }

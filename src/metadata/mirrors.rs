@@ -23,7 +23,7 @@ use imbl::{OrdMap, OrdSet};
 use super::acls::Acl;
 use crate::base::clock::WallMillis;
 pub use crate::base::ids::MirrorId;
-use crate::base::ids::{LeaderEpoch, MetadataIndex, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, MetadataIndex, Offset, PartitionIndex, TopicId};
 
 /// The topic settings that follow the source. They describe the records and how long they are kept. The others, such
 /// as those for replication, durability, tiered storage and throttles, depend on the cluster that holds the topic.
@@ -263,6 +263,9 @@ pub struct MirrorProgress {
     /// The committed end of the log when its previous writer had finished, in a promotion or a demotion (M7).
     pub final_end: Option<Offset>,
     pub is_promoted: bool,
+    /// The leader epoch in which the partition was last promoted, and the end of its log after the aborts of that
+    /// promotion. Only later batches are known to be this cluster's (M8). A new link of the topic keeps this value.
+    pub promoted_end: Option<LogEnd>,
 }
 
 /// The reason why a partition is no longer copied, and the offset at which that was found.
@@ -397,7 +400,7 @@ pub enum MirrorRecord {
     Deleted {
         mirror: MirrorId,
     },
-    /// Creates or replaces a topic's link. The new link has no progress.
+    /// Creates or replaces a topic's link. The new link has no progress, apart from each `promoted_end`.
     TopicLinked {
         topic: TopicId,
         mirror: MirrorId,

@@ -332,7 +332,7 @@ impl Partition {
             config: rules,
             producers,
             is_fully_replicated,
-            has_copied_horizons: state.was_mirrored,
+            has_copied_horizons: state.may_have_copies(),
         };
         Ok(Some(state.log.begin_compaction(dirty, input)?))
     }

@@ -14,11 +14,14 @@
 //! Transaction markers and transactional offset commits are recorded, but have no sequence. A marker is validated by
 //! its epochs alone (`check_marker`). Transactions are verified with the coordinator in `verifications.rs`.
 //!
-//! The state always matches the log, and producer and coordinator epochs never decrease. At the producer limit, a new
-//! producer evicts the longest idle ones. A producer with an open transaction or an uncommitted batch is never removed.
+//! The state always matches the log. A producer or coordinator epoch decreases only if the leader had dropped the
+//! producer's state, and the followers then lower it too. At the producer limit, a new producer evicts the longest idle
+//! ones. A producer with an open transaction or an uncommitted batch is never evicted.
 //!
 //! To rebuild the state at startup, call `begin_import`, then `import` for each snapshot row, then `record` for each
 //! batch after the snapshot.
+
+mod copied;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -269,13 +272,12 @@ impl Producers {
         let new_state = || ProducerState { last_marker, ..ProducerState::new(stamp.epoch, batch.base_offset, at) };
         let producer = self.by_id.entry(stamp.id).or_insert_with(new_state);
         producer.appended_at = at;
-        producer.advance_epoch(stamp.epoch);
+        producer.set_epoch(stamp.epoch);
         if batch.is_control {
             return producer.end_transaction(&stamp, batch, &mut self.transactions);
         }
 
-        // Sequences are comparable only within one epoch, so a batch from an older epoch stays out of the window.
-        match stamp.first_sequence.filter(|_| stamp.epoch == producer.epoch) {
+        match stamp.first_sequence {
             Some(first_sequence) => producer.window.push(batch.metadata(first_sequence)),
             None => producer.last_unsequenced = Some(batch.base_offset),
         }
@@ -438,7 +440,7 @@ impl Producers {
         let new_state = || ProducerState::new(row.producer_epoch, Offset(-1), at);
         let producer = self.by_id.entry(row.producer_id).or_insert_with(new_state);
         producer.appended_at = at;
-        producer.advance_epoch(row.producer_epoch);
+        producer.set_epoch(row.producer_epoch);
         producer.coordinator_epoch = row.coordinator_epoch;
         producer.current_txn_first_offset = Some(row.current_txn_first_offset).filter(|first| first.0 >= 0);
         if let Some(first) = producer.current_txn_first_offset {
@@ -551,10 +553,10 @@ impl ProducerState {
         Some(UnendedTransaction { producer, epoch: self.epoch, first_offset, last_offset: self.last_offset() })
     }
 
-    /// Moves to a newer producer epoch and resets the sequences. Ignores an older epoch, which can appear in the log
-    /// only if the leader had dropped this producer's state.
-    fn advance_epoch(&mut self, epoch: ProducerEpoch) {
-        if epoch > self.epoch {
+    /// Moves to another producer epoch and resets the sequences. An older epoch appears in the log only if the leader
+    /// had dropped this producer's state. The next leader must recognize the retries of such a batch too, as in Kafka.
+    fn set_epoch(&mut self, epoch: ProducerEpoch) {
+        if epoch != self.epoch {
             self.epoch = epoch;
             self.window = BatchWindow::default();
         }
@@ -570,7 +572,7 @@ impl ProducerState {
         self.last_unsequenced = Some(batch.base_offset);
         self.last_marker = LastMarker::At(batch.base_offset);
         if let Some(marker) = batch.marker {
-            self.coordinator_epoch = self.coordinator_epoch.max(marker.coordinator_epoch);
+            self.coordinator_epoch = marker.coordinator_epoch;
         }
 
         // A marker finds no open transaction if it is a duplicate, or if the producer added this partition but never

@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use super::security::{acl, credential};
 use super::world::{World, registration, text_id};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, MirrorId, NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, MirrorId, NodeId, Offset, PartitionIndex, TopicId};
 use crate::controller::codec::{decode_command, decode_reply, encode_command, encode_reply};
 use crate::controller::mirror_sync::{MAX_ACL_CHANGES, find_acl_changes};
 use crate::controller::mirrors::{MAX_MIRRORS, MAX_SPEC_BYTES};
@@ -532,6 +532,28 @@ fn a_demoted_topic_follows_the_source_once_all_partitions_have_ended() {
     assert_eq!(site.run(&site.promote(&topics[1..], false)), Err(RejectionCode::PolicyViolation));
     site.repeat(&site.force(&topics[1..], false));
     assert_eq!(site.writers(topics[1]), [PartitionWriter::Clients; 2]);
+}
+
+#[test]
+fn the_end_of_the_copied_batches_outlasts_its_mirror_and_a_cancelled_demotion() {
+    let mut site = Site::new();
+    let promoted_end = Some(LogEnd { epoch: LeaderEpoch(3), offset: Offset(6) });
+    site.repeat(&site.promote(&[site.orders], true));
+    for index in 0..2 {
+        site.report(index, MirrorPhase::Promoting, MirrorProgress { promoted_end, ..ended_at(4, true) });
+    }
+    site.world.run_ok(Command::DeleteMirror { mirror: site.mirror, delete_topics: false });
+    assert_eq!(site.progress(0).promoted_end, promoted_end);
+
+    site.world.run_ok(create("back", spec()));
+    let mirror = site.world.image.mirrors().named("back").unwrap().id;
+    site.mirror = mirror;
+    site.repeat(&Command::PauseMirror { mirror });
+    site.repeat(&Command::DemoteTopics { mirror, topics: vec![(site.orders, TopicId(text_id("x")))] });
+    site.report(0, MirrorPhase::Demoting, ended_at(9, false));
+    site.repeat(&site.force(&[site.orders], false));
+    assert_eq!(site.writers(site.orders), [PartitionWriter::Clients; 2]);
+    assert_eq!(site.progress(0), MirrorProgress { promoted_end, ..MirrorProgress::default() });
 }
 
 #[test]

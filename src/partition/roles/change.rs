@@ -256,6 +256,7 @@ impl PartitionInner {
         if self.may_have_lost_records() {
             self.verifications.invalidate_all();
         }
+        self.forget_copied_producers();
         Ok(())
     }
 

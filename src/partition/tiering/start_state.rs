@@ -3,12 +3,12 @@
 use std::slice;
 
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::log::{ProducerEntry, ProducerVisitor};
+use crate::log::{ProducerEntry, ProducerVisitor, encode_snapshot};
 use crate::metadata::remote::RemoteLog;
 use crate::partition::{Moment, ProducerLoader};
 use crate::record::{EndTxnMarker, check};
 use crate::remote::{
-    Bucket, ObjectKind, PartitionKey, RemoteAccess, RemoteError, RemoteSegment, SegmentList, object_key,
+    Bucket, ObjectKind, PartitionKey, RemoteAccess, RemoteError, RemoteSegment, SegmentList, checksum_of, object_key,
 };
 
 /// The state of a partition at the offset `at`.
@@ -40,7 +40,10 @@ impl StartState {
 
         // A damaged snapshot must not keep every new replica from starting. It has been reported, and can be computed.
         let snapshot = if segment.end == at { Some(bucket.read_snapshot(key, segment).await) } else { None };
+        let is_empty = segment.snapshot == checksum_of(&encode_snapshot(&[]));
         let producers = match snapshot {
+            // A restore leaves out the producers of the other cluster, and a replay would bring them back.
+            Some(Err(RemoteError::Missing(_) | RemoteError::Corrupt { .. })) if is_empty => Vec::new(),
             None | Some(Err(RemoteError::Missing(_) | RemoteError::Corrupt { .. })) => {
                 Box::pin(replay(&bucket, key, &list, segment, at, moment)).await?
             }

@@ -25,7 +25,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, Offset, ProducerId};
+use crate::base::ids::{LeaderEpoch, LogEnd, Offset, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::base::time::to_millis;
 use crate::log::MAX_BASE_OFFSET;
@@ -40,7 +40,7 @@ use crate::replication_rules::leader::Acks;
 use crate::replication_rules::producers::UnendedTransaction;
 
 /// The longest time for which a mirrored partition remembers an idle producer. A first copy brings the producers of the
-/// topic's whole history at once, and only one that moves here in the middle of a retry needs its state.
+/// topic's whole history at once, and the promotion drops their state in any case (M8).
 const COPIED_PRODUCER_IDLE: Duration = Duration::from_secs(600);
 
 /// The coordinator epoch of the mirror's own abort markers. It fences no coordinator of either cluster.
@@ -69,11 +69,20 @@ impl Partition {
     pub(crate) fn update_writer(self: &Arc<Self>, image: &Image) {
         let mirrors = image.mirrors();
         let link = mirrors.topic(self.topic);
-        if link.is_some() {
-            self.lock().was_mirrored = true;
+        if let Some(end) = link.and_then(|link| link.progress(self.index).promoted_end) {
+            self.set_promoted_end(end);
         }
         let mirror = link.and_then(|link| mirrors.get(link.mirror));
         self.set_writer(mirrors.writer(self.topic, self.index), mirror.map(|mirror| Arc::clone(&mirror.name)));
+    }
+
+    /// Records where the copied batches ended at the last promotion. Call this before clients become the writer (M8).
+    pub fn set_promoted_end(&self, end: LogEnd) {
+        let mut state = self.lock();
+        if state.promoted_end != Some(end) {
+            state.promoted_end = Some(end);
+            state.forget_copied_producers();
+        }
     }
 
     /// Sets the only writer that the leader accepts. Rejections name `mirror`.
@@ -332,6 +341,33 @@ impl PartitionInner {
             return Ok(());
         }
         self.check_client_writes()
+    }
+
+    /// Returns whether the log may have batches from a mirror.
+    pub(crate) fn may_have_copies(&self) -> bool {
+        self.writer != PartitionWriter::Clients || self.promoted_end.is_some()
+    }
+
+    /// Drops the producer state that comes from copied batches, if this replica leads a promoted partition (M8).
+    ///
+    /// Every new leader must call this, because following and recovery record all batches. A leader never rebuilds its
+    /// producer state, so the produce path needs no check.
+    pub(crate) fn forget_copied_producers(&mut self) {
+        let Some(promoted) = self.promoted_end else { return };
+        let Role::Leading(leader) = &self.role else { return };
+        let mut own_start = promoted.offset;
+
+        // An unclean election may have chosen a log that missed the promotion, and has fewer or more copied batches.
+        // Whatever was written in a later leader epoch is this cluster's.
+        if leader.core.unclean_epoch() > Some(promoted.epoch) {
+            let epochs = self.log.epochs();
+            let later = epochs.iter().find(|entry| entry.epoch > promoted.epoch);
+            let later_start = later.map_or(self.log.log_end(), |entry| entry.start);
+            let has_promoted_epoch = epochs.iter().any(|entry| entry.epoch == promoted.epoch);
+            own_start = if has_promoted_epoch { own_start.min(later_start) } else { later_start };
+        }
+        self.producers.forget_before(own_start);
+        self.recount_producers();
     }
 
     /// Returns the time after which an idle producer is forgotten.

@@ -11,7 +11,7 @@ use tracing::info;
 
 use super::leader::LedPartition;
 use crate::base::error::HintedError;
-use crate::base::ids::ProducerId;
+use crate::base::ids::{LogEnd, ProducerId};
 use crate::controller::first_producer_id;
 use crate::metadata::mirrors::{MirrorProgress, PartitionWriter};
 use crate::partition::MirrorPosition;
@@ -36,6 +36,7 @@ async fn try_promote(led: &LedPartition) -> Result<(), HintedError> {
 
     let local = find_local_producers(led).await?;
     let local_count = local.len();
+    let mut end = position.end;
     if position.open_transactions > local_count {
         // The end is recorded first. A later leader could not distinguish the markers from copied ones.
         if progress.final_end.is_none() {
@@ -43,9 +44,11 @@ async fn try_promote(led: &LedPartition) -> Result<(), HintedError> {
         }
         let epoch = led.leader_epoch;
         led.run_on_disk(move |partition| partition.abort_for_promotion(epoch, &local)).await?;
-        if settled_position(led, PartitionWriter::Promotion).await?.open_transactions > local_count {
+        let aborted = settled_position(led, PartitionWriter::Promotion).await?;
+        if aborted.open_transactions > local_count {
             return Err("a transaction is still open after it was aborted".into());
         }
+        end = aborted.end;
     }
 
     // This task is cancelled as soon as the report has been applied, so it logs first.
@@ -58,7 +61,11 @@ async fn try_promote(led: &LedPartition) -> Result<(), HintedError> {
         aborted_transactions = position.open_transactions.saturating_sub(local_count),
         "ended the copy of a partition, which accepts writes once the controller has recorded that"
     );
-    led.record(MirrorProgress { final_end: Some(final_end), is_promoted: true, ..progress }).await.map(drop)
+
+    // M8: the aborts have the epochs of the source's producers, so they count as copied.
+    let promoted_end = Some(LogEnd { epoch: led.leader_epoch, offset: end });
+    let promoted = MirrorProgress { final_end: Some(final_end), is_promoted: true, promoted_end, ..progress };
+    led.record(promoted).await.map(drop)
 }
 
 /// Returns the producers that may have opened their transactions here, after a promotion that the metadata has lost.

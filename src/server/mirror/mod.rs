@@ -43,7 +43,10 @@
 //!   have lost an earlier promotion, so a transaction from before it stays open if its producer id is this cluster's.
 //!   The controller refuses any promotion while the mirror is marked, unless the operator accepts the loss. A restore
 //!   that takes a copy out of its mirror always needs that consent.
-//! - **M8.** A copied producer id is never one that this cluster may still allocate. Such a batch stops the partition.
+//! - **M8.** A client's batch is never taken for a duplicate of a copied one, and no copied epoch fences a producer
+//!   or a coordinator. With `is_promoted`, the leader reports `promoted_end`, which lasts as long as the topic. It and
+//!   every later leader drop the producer state from before that end, apart from open transactions. In addition, a
+//!   batch whose producer id this cluster may still allocate stops the partition.
 //! - **M9.** Nothing is written to the source. The command line swaps the roles of two clusters through their admin
 //!   APIs.
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use dohle::base::clock::WallMillis;
-use dohle::base::ids::{LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId};
+use dohle::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, ProducerEpoch, ProducerId};
 use dohle::kafka_wire::ErrorCode;
 use dohle::metadata::mirrors::PartitionWriter;
 use dohle::partition::{Partition, PartitionError, TargetRole};
@@ -15,6 +15,7 @@ use dohle::replication_rules::leader::Acks;
 use super::cluster::{Cluster, batch};
 use super::node::sole_leader;
 use super::transactions::read_committed;
+use crate::kafka_api::wire::now;
 
 const EPOCH: LeaderEpoch = LeaderEpoch(0);
 const SOURCE_EPOCH: LeaderEpoch = LeaderEpoch(77);
@@ -216,4 +217,73 @@ fn a_source_cannot_open_any_number_of_transactions() {
 
     let replacement = vec![at(10_000, marker(0, true).batch(WallMillis(1))), at(10_001, txn_batch(10_001))];
     assert_eq!(leader.append_copied(EPOCH, Offset(10_000), replacement), Ok(Offset(10_002)));
+}
+
+/// Returns an idempotent batch of one record. The source and this cluster have both allocated its producer id.
+fn colliding_batch(epoch: i16, sequence: i32) -> Batch {
+    let builder = BatchBuilder::idempotent(ProducerId(7), ProducerEpoch(epoch), sequence);
+    builder.record(now(), None, Some(b"value"), &[]).build()
+}
+
+/// Returns the offset with which a local producer's batch is acknowledged.
+fn produce_colliding(leader: &Arc<Partition>, sequence: i32) -> i64 {
+    leader.produce(vec![colliding_batch(0, sequence)], Acks::Leader).unwrap().base.0
+}
+
+fn promote_at(partition: &Arc<Partition>, epoch: i32, end: i64) {
+    partition.set_promoted_end(LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(end) });
+    set_writer(partition, PartitionWriter::Clients);
+}
+
+#[test]
+fn no_leader_mistakes_a_local_producer_for_a_copied_one() {
+    for copied_epoch in [0, 4] {
+        let mut cluster = Cluster::new(3);
+        cluster.create(0);
+        cluster.elect(0, 1, EPOCH.0);
+        let leader = cluster.broker(1).partition(0);
+        set_writer(&leader, PartitionWriter::Mirror);
+        let copied = (0..3).map(|number| at(i64::from(number), colliding_batch(copied_epoch, number)));
+        leader.append_copied(EPOCH, Offset(0), copied.collect()).unwrap();
+        cluster.converge(0, 1);
+        promote_at(&leader, EPOCH.0, 3);
+        assert_eq!([0, 0].map(|sequence| produce_colliding(&leader, sequence)), [3, 3]);
+        cluster.converge(0, 1);
+
+        // This follower learns of the promotion only after it has copied a local batch.
+        let follower = cluster.broker(2).partition(0);
+        promote_at(&follower, EPOCH.0, 3);
+        cluster.elect(0, 2, 1);
+        assert_eq!([0, 1].map(|sequence| produce_colliding(&follower, sequence)), [3, 4]);
+        cluster.converge(0, 2);
+
+        cluster.kill(NodeId(3));
+        cluster.start(NodeId(3));
+        cluster.open(NodeId(3), 0);
+        let recovered = cluster.broker(3).partition(0);
+        promote_at(&recovered, EPOCH.0, 3);
+        cluster.elect(0, 3, 2);
+        assert_eq!([0, 1, 2].map(|sequence| produce_colliding(&recovered, sequence)), [3, 4, 5]);
+    }
+}
+
+#[test]
+fn an_unclean_leader_finds_the_end_of_its_own_copied_batches() {
+    // This log has two copied batches. The one that was promoted had fewer or more, in this epoch or in a later one.
+    for (promoted_epoch, promoted_end) in [(1, 1), (1, 9), (0, 9)] {
+        let (_cluster, leader) = start_alone();
+        let copied = vec![at(0, colliding_batch(0, 0)), at(1, colliding_batch(0, 1))];
+        leader.append_copied(EPOCH, Offset(0), copied).unwrap();
+        promote_at(&leader, promoted_epoch, promoted_end);
+        let lead_in = |epoch: i32| {
+            let TargetRole::Lead(mut assignment) = sole_leader(epoch) else { unreachable!() };
+            assignment.unclean_epoch = Some(LeaderEpoch(2));
+            leader.apply_role(&TargetRole::Lead(assignment)).unwrap();
+        };
+
+        lead_in(2);
+        assert_eq!([0, 1].map(|sequence| produce_colliding(&leader, sequence)), [2, 3], "promoted at {promoted_end}");
+        lead_in(3);
+        assert_eq!([0, 1].map(|sequence| produce_colliding(&leader, sequence)), [2, 3], "promoted at {promoted_end}");
+    }
 }
