@@ -13,6 +13,11 @@ const RECORDS: usize = 5;
 /// Deletes the records below `start`, and crashes. Returns the start offset after a restart without the checkpoint,
 /// and with `epochs` in the place of the log's epoch file.
 fn restart_after_trim(start: i64, epochs: Option<&str>) -> i64 {
+    restart_with_files(start, epochs.map(|text| ("leader-epoch-checkpoint", text)).as_slice())
+}
+
+/// Like `restart_after_trim`, but writes any files into the log's directory. Each has a name and its contents.
+fn restart_with_files(start: i64, files: &[(&str, &str)]) -> i64 {
     let root = TempDir::new().unwrap();
     let setup = Setup::new(root.path(), &["a"]);
     let image = image_of(TOPIC, NAME, leaderless());
@@ -28,8 +33,8 @@ fn restart_after_trim(start: i64, epochs: Option<&str>) -> i64 {
     drop(node);
 
     fs::remove_file(root.path().join("a/checkpoint")).unwrap();
-    if let Some(text) = epochs {
-        fs::write(&epochs_path, text).unwrap();
+    for (name, text) in files {
+        fs::write(epochs_path.with_file_name(name), text).unwrap();
     }
     let node = setup.start(dohle::host::world(), &image);
     let ends = node.replica(TOPIC).log_ends();
@@ -46,10 +51,24 @@ fn deleted_records_stay_deleted_without_the_checkpoint() {
 
 #[test]
 fn an_epoch_file_that_does_not_fit_the_segments_hides_no_record() {
-    // The first two are from before a truncation: one starts beyond the log end, and one has an older epoch.
+    // The first two are from before a truncation: one starts beyond the log end, and one has an older epoch. The power
+    // loss that has brought them back has brought back their start files too.
     for epochs in ["0\n1\n1 6\n", "0\n1\n0 3\n", "0\n0\n", "0\n1\n1 3"] {
-        assert_eq!(restart_after_trim(0, Some(epochs)), 0, "{epochs:?}");
+        let files = [("leader-epoch-checkpoint", epochs), ("log-start-3", ""), ("log-start-6", "")];
+        assert_eq!(restart_with_files(0, &files), 0, "{epochs:?}");
     }
+}
+
+#[test]
+fn a_corrupt_digit_in_the_epoch_file_hides_no_record() {
+    for start in [0, 2] {
+        assert_eq!(restart_after_trim(start, Some("0\n1\n1 4\n")), 0, "trimmed to {start}");
+    }
+}
+
+#[test]
+fn a_start_file_alone_hides_no_record() {
+    assert_eq!(restart_with_files(2, &[("log-start-4", "")]), 2);
 }
 
 #[test]
