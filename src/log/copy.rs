@@ -265,6 +265,7 @@ impl Log {
         self.segments.iter_mut().for_each(|segment| segment.release(true));
         self.staged.clear();
         self.epochs.mark_dirty();
+        self.start_files.clear(); // the flush creates one in the new directory
         self.lower_recovery_point(durable_end);
         self.dir_changes += 1;
         self.is_dir_durable = true;

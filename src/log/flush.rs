@@ -176,7 +176,7 @@ impl Log {
         let has_changes = self.dir_changes != self.dir_changes_synced || self.has_unsynced_truncation;
         let is_unused = !has_changes && self.log_end == Offset(0);
         if !is_unused {
-            self.epochs.store(&self.dir)?;
+            self.write_epochs()?;
         }
         let epochs = self.epochs.file_to_sync(&self.dir)?;
 

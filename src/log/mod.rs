@@ -10,6 +10,7 @@
 //!    <topic>-<partition>/
 //!      partition.metadata               the manifest: topic id, partition and generation
 //!      leader-epoch-checkpoint          the start offset of each leader epoch
+//!      log-start-105                    an empty file that names the start offset, if that is above the first base
 //!      00000000000000000100.log         a segment: record batches in wire format, named by its base offset
 //!      00000000000000000100.index       (relative last offset: i32, position: i32) of a batch every 4 KiB
 //!      00000000000000000100.timeindex   (largest timestamp so far: i64, relative last offset of its batch: i32)

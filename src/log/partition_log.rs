@@ -48,6 +48,8 @@ pub struct Log {
     pub(super) segments: Vec<Segment>,
     early_rolls: RollAllowance,
     pub(super) epochs: EpochCache,
+    /// The offsets that the start files in the directory name (`start_check.rs`).
+    pub(super) start_files: Vec<Offset>,
     pub(super) tail: TailCache,
     /// The offsets of the producer snapshots, in ascending order.
     pub(super) snapshots: Vec<Offset>,
@@ -102,6 +104,7 @@ impl Log {
             segments: vec![Segment::empty(start, now)],
             early_rolls: RollAllowance::full(now),
             epochs: EpochCache::default(),
+            start_files: Vec::new(),
             tail: TailCache::new(options.tail_bytes),
             snapshots: Vec::new(),
             unsynced_snapshots: Vec::new(),
@@ -284,7 +287,7 @@ impl Log {
         for header in batches.iter().map(Batch::header) {
             self.epochs.advance_to_batch(header.leader_epoch, header.base_offset.max(self.log_start));
         }
-        self.epochs.store(&self.dir)?;
+        self.write_epochs()?;
 
         let (active, dir) = self.active();
         let is_first = active.size() == 0;
@@ -369,8 +372,35 @@ impl Log {
     /// other error marks the log as failed.
     pub(crate) fn store_epochs(&mut self) {
         if self.check_usable().is_ok() {
-            drop(self.guard_write(|log| log.epochs.store(&log.dir)));
+            drop(self.guard_write(Self::write_epochs));
         }
+    }
+
+    /// Writes the leader epoch checkpoint if it has changed, and the start file that confirms its first start offset.
+    pub(super) fn write_epochs(&mut self) -> Result<(), LogError> {
+        // A missing start file loses no record, so it must not hold up an append. The next call tries again.
+        if let Err(error) = self.update_start_file()
+            && !error.is_retriable()
+        {
+            return Err(error);
+        }
+        self.epochs.store(&self.dir)
+    }
+
+    /// Names the log start offset in the directory, if the first segment begins below it.
+    ///
+    /// The offset must not come from the first epoch, which recovery may have read from a corrupt file.
+    fn update_start_file(&mut self) -> Result<(), LogError> {
+        let start = self.log_start;
+        if start > self.segments[0].base() && !self.start_files.contains(&start) {
+            self.dir.create_start_file(start)?;
+            self.start_files.push(start);
+        }
+        while let Some(outdated) = self.start_files.iter().copied().find(|offset| *offset != start) {
+            self.dir.remove_start_file(outdated)?;
+            self.start_files.retain(|offset| *offset != outdated);
+        }
+        Ok(())
     }
 
     /// Looks up the largest known epoch <= `epoch` and its end offset. Returns `None` if `epoch` exceeds them all.

@@ -170,7 +170,7 @@ impl Log {
         let truncated = recovery.truncated.take();
         let unindexed_abort = recovery.unindexed_abort;
         let ends_after_gap = recovery.is_after_gap && recovery.end > Some(params.recovery_point);
-        let mut log = recovery.finish(files.snapshots, now)?;
+        let mut log = recovery.finish(files, now)?;
 
         // Producers are replayed last, so that they know only the batches that survived. An abort that is missing from
         // its index would show aborted records to `read_committed` consumers, so replay from before it first. That
@@ -673,7 +673,7 @@ impl<'a> Recovery<'a> {
         Ok(())
     }
 
-    fn finish(self, snapshots: Vec<Offset>, now: WallMillis) -> Result<Log, LogError> {
+    fn finish(self, files: DirListing, now: WallMillis) -> Result<Log, LogError> {
         let end = self.end.unwrap_or(self.params.log_start);
         let mut log = Log::empty(self.dir.clone(), self.options, end.max(self.params.log_start), now);
         if !self.segments.is_empty() {
@@ -688,7 +688,8 @@ impl<'a> Recovery<'a> {
         log.log_start = log.segments[0].base().max(self.params.log_start);
         log.recovery_point = self.params.recovery_point.min(end);
         log.is_dir_durable = log.recovery_point > log.log_start; // a completed flush has synced the directory too
-        log.snapshots = snapshots;
+        log.snapshots = files.snapshots;
+        log.start_files = files.start_files;
         if log.log_start > end {
             log.reset_to(log.log_start, now)?; // no readable records survived, so restart at the log start offset
             log.sync_dir()?;
@@ -705,7 +706,7 @@ impl<'a> Recovery<'a> {
         }
 
         log.epochs.truncate_start(log.log_start);
-        ignore_retriable(log.epochs.store(&log.dir))?;
+        ignore_retriable(log.write_epochs())?;
         if self.params.shutdown != LastShutdown::CleanStop {
             log.epochs.mark_dirty();
         }

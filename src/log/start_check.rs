@@ -13,7 +13,10 @@
 //! With Kafka's tiered storage, the first epoch begins before the first segment. The records in between are not in the
 //! copy, so no start offset is confirmed.
 //!
-//! In a log that Dohle has created, the first epoch is enough, because a lost epoch file is rebuilt from all batches.
+//! In a log that Dohle has created, a lost epoch file is rebuilt from all batches. But that file has no checksum, so
+//! its first epoch hides records only if a *start file* names the same offset. That is an empty file such as
+//! `log-start-105`, which the log creates when it writes the epoch file. It has no contents to sync, and becomes
+//! durable with the sync of the directory that the epoch file needs in any case.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,7 +26,7 @@ use super::checkpoint::parse_epochs;
 use super::closed_logs::list_segments;
 use super::epochs::EpochStart;
 use super::log_dir::LogDir;
-use super::segment::dir::EPOCHS_FILE;
+use super::segment::dir::{EPOCHS_FILE, parse_start_file};
 use super::segment::scan::BatchScanner;
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::Offset;
@@ -49,9 +52,12 @@ fn recall_start(disk: &dyn Disk, log: &Path) -> io::Result<Option<Offset>> {
     if find_first_record(disk, &segments, first_base)? >= first_epoch.start {
         return Ok(Some(first_base));
     }
+    if !disk.list(log)?.iter().any(|entry| parse_start_file(entry) == Some(first_epoch.start)) {
+        return Ok(None);
+    }
 
-    // A power loss can bring back the file from before a truncation, which may have lowered the start offset. The log
-    // then ends before that file's first epoch, or has batches of a newer epoch below it.
+    // A power loss can bring back both files from before a truncation, which may have lowered the start offset. The
+    // log then ends before the first epoch, or has batches of a newer epoch below it.
     for (_, path) in &segments {
         let mut scan = scan_segment(disk, path)?;
         while let Some(header) = scan.header()? {

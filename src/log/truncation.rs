@@ -165,7 +165,7 @@ impl Log {
         }
 
         // If the epochs cannot be written now, the flush that completes the truncation writes them.
-        ignore_retriable(self.epochs.store(&self.dir))?;
+        ignore_retriable(self.write_epochs())?;
         self.has_unsynced_truncation |= self.epochs.is_dirty();
 
         // A snapshot beyond the new end would become valid again when the log grows, with the state of the removed
@@ -225,10 +225,9 @@ impl Log {
         self.segments.push(segment);
         self.tail.clear();
         self.epochs.clear();
-        ignore_retriable(self.epochs.store(&self.dir))?;
         (self.log_start, self.log_end, self.recovery_point) = (offset, offset, offset);
         (self.cleaned_to, self.cleaning_to) = (offset, offset);
-        Ok(())
+        ignore_retriable(self.write_epochs())
     }
 
     /// Replaces the only segment of an empty log with a segment that starts at `base`. This is needed when the first

@@ -12,6 +12,9 @@ use crate::log::manifest::{MANIFEST_FILE, Manifest};
 
 pub(crate) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 
+/// The name of a start file is this prefix and a log start offset (`start_check.rs`).
+const START_FILE_PREFIX: &str = "log-start-";
+
 /// The type of a segment file, which determines its extension.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum FileKind {
@@ -61,6 +64,8 @@ pub(crate) struct DirListing {
     /// The `.swap` files, which hold compacted segments that are about to replace the originals.
     pub swaps: Vec<(Offset, FileKind)>,
     pub has_epochs: bool,
+    /// The offsets that the start files name, in any order.
+    pub start_files: Vec<Offset>,
 }
 
 impl SegmentDir {
@@ -132,6 +137,7 @@ impl SegmentDir {
                 continue;
             }
             listing.has_epochs |= name == EPOCHS_FILE;
+            listing.start_files.extend(parse_start_file(&entry));
             let Some((base, suffix)) = parse_name(name.strip_suffix(SWAP).unwrap_or(name)) else { continue };
             match FileKind::ALL.into_iter().find(|kind| kind.suffix() == suffix) {
                 Some(kind) if name.ends_with(SWAP) => listing.swaps.push((base, kind)),
@@ -165,6 +171,21 @@ impl SegmentDir {
 
     pub(crate) fn epochs_path(&self) -> PathBuf {
         self.path.join(EPOCHS_FILE)
+    }
+
+    /// Creates the empty file that names `start`. A sync of the directory makes it durable.
+    pub(crate) fn create_start_file(&self, start: Offset) -> Result<(), LogError> {
+        let path = self.start_file_path(start);
+        self.disk.open(&path, OpenMode::Create).map(drop).map_err(LogError::io(path))
+    }
+
+    pub(crate) fn remove_start_file(&self, start: Offset) -> Result<(), LogError> {
+        let path = self.start_file_path(start);
+        remove_if_exists(&*self.disk, &path).map_err(LogError::io(path))
+    }
+
+    fn start_file_path(&self, start: Offset) -> PathBuf {
+        self.path.join(format!("{START_FILE_PREFIX}{}", start.0))
     }
 
     /// Creates the directory of a new partition. Call `sync_creation` to make it durable.
@@ -207,7 +228,14 @@ pub(crate) fn is_log_file(entry: &DirEntry) -> bool {
     };
     let parsed = entry.name.to_str().and_then(parse_name);
     let is_segment_file = parsed.is_some_and(|(_, suffix)| suffix.split('.').all(is_known));
-    !entry.is_dir && (is_segment_file || is_version_of(MANIFEST_FILE) || is_version_of(EPOCHS_FILE))
+    let is_start_file = parse_start_file(entry).is_some();
+    !entry.is_dir && (is_segment_file || is_start_file || is_version_of(MANIFEST_FILE) || is_version_of(EPOCHS_FILE))
+}
+
+/// Returns the offset that `entry` names, if it is a start file.
+pub(crate) fn parse_start_file(entry: &DirEntry) -> Option<Offset> {
+    let digits = entry.name.to_str()?.strip_prefix(START_FILE_PREFIX)?;
+    digits.parse().ok().map(Offset).filter(|_| !entry.is_dir)
 }
 
 /// Splits the name of a segment file into its base offset and everything after the first dot.

@@ -232,3 +232,58 @@ fn the_last_step_of_a_move_syncs_nothing() {
     assert_eq!(gate.stats().syncs.calls, syncs);
     assert!(log.dir().starts_with("/target") && !log.is_flushed());
 }
+
+fn recall_start(disk: &MemoryDisk, log: &Log) -> Option<Offset> {
+    LogDir::new(Arc::new(disk.clone()), log.log_dir()).recall_start(log.dir()).unwrap()
+}
+
+#[test]
+fn the_start_of_a_trimmed_log_is_durable_without_an_additional_sync() {
+    for seed in 0..10 {
+        let (disk, gate) = gated_disk(usize::MAX);
+        let mut log = create(&gate, 0);
+        append(&mut log).unwrap();
+        log.flush_all().unwrap();
+
+        for start in [1, 2].map(Offset) {
+            let syncs = gate.stats().syncs.calls;
+            log.advance_log_start(start).unwrap();
+            append(&mut log).unwrap();
+            assert_eq!(gate.stats().syncs.calls, syncs);
+        }
+        log.flush_all().unwrap();
+        disk.lose_power(&mut Rng::new(seed));
+        assert_eq!(recall_start(&disk, &log), Some(Offset(2)), "seed {seed}");
+        assert_eq!(log.dir.list_files().unwrap().start_files, [Offset(2)], "seed {seed}");
+    }
+}
+
+#[test]
+fn a_corrupt_first_epoch_gets_no_start_file_when_the_epochs_are_written_again() {
+    let (disk, gate) = gated_disk(usize::MAX);
+    let mut log = create(&gate, 0);
+    (0..3).for_each(|_| append(&mut log).unwrap());
+    log.epochs.truncate_start(Offset(2));
+    log.flush_all().unwrap();
+    assert_eq!(recall_start(&disk, &log), None);
+}
+
+#[test]
+fn a_moved_log_keeps_its_start() {
+    let (disk, gate) = gated_disk(usize::MAX);
+    let mut log = create(&gate, 0);
+    (0..2).for_each(|_| append(&mut log).unwrap());
+    log.advance_log_start(Offset(1)).unwrap();
+    log.flush_all().unwrap();
+
+    let target = LogDir::new(Arc::<DiskGate>::clone(&gate), Path::new("/target"));
+    gate.create_dir(target.path()).unwrap();
+    let mut copy = LogCopy::new(&target, "topic".into(), PartitionIndex(0), Uuid([1; 16]));
+    let files = log.files().unwrap();
+    copy.step(&files, u64::MAX).unwrap();
+    copy.make_recoverable(&files).unwrap();
+    copy.publish(&Manifest::unknown(TopicId(Uuid([1; 16])), PartitionIndex(0))).unwrap();
+    assert!(log.switch_to(&mut copy, Offset(2)).unwrap());
+    log.flush_all().unwrap();
+    assert_eq!(recall_start(&disk, &log), Some(Offset(1)));
+}
