@@ -28,6 +28,9 @@ pub(crate) struct RestoreArgs {
     /// Leave out a topic, or the schemas with `_schemas`; can be repeated
     #[arg(long = "skip-topic", value_name = "TOPIC")]
     skip_topics: Vec<String>,
+    /// Restore even if a group would skip records that were deleted and cannot be restored
+    #[arg(long)]
+    accept_loss: bool,
     #[command(flatten)]
     dry_run: DryRun,
     /// Skip the confirmation prompt
@@ -43,8 +46,12 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     let admin = AdminClient::connect(target.address(host::environment()), world).await?;
     let validate_only = args.dry_run.is_set();
-    let request =
-        RestoreClusterRequest { url: args.from.clone(), skip_topics: args.skip_topics.clone(), validate_only };
+    let request = RestoreClusterRequest {
+        url: args.from.clone(),
+        skip_topics: args.skip_topics.clone(),
+        validate_only,
+        accept_loss: args.accept_loss,
+    };
     if !validate_only && will_prompt(args.yes) {
         let preview = RestoreClusterRequest { validate_only: true, ..request.clone() };
         let report = call(&admin, preview, None).await?;

@@ -56,11 +56,13 @@
 //!   that starts from copied files without such a broker, or from recovered metadata, acts as if it had lost.
 //! - **T9.** Only the keeper deletes objects, with an image from before `verified_index`. It deletes only those that no
 //!   later version can name and that the newest backup does not name: those of an older `UploadId` than the
-//!   `RemoteLog`'s that are not in its segment list, and those of a topic whose purge the metadata records. It looks at
-//!   the claims again between listing objects and deleting them. No clock is involved. Unknown objects are only
-//!   reported. After a claim without continuity, the cluster may be a clone. Until `dohle remote claim`, it then
-//!   deletes only its backups from that claim on, and the uploads whose nonces repeat a part of that claim's token. All
-//!   other objects are *inherited*, and a purged topic that has any stays in the metadata.
+//!   `RemoteLog`'s that are not in its segment list, and those of a topic whose purge the metadata records. A backup
+//!   also names the replaced segment lists with deleted records that its group offsets, or those that wait to enter it,
+//!   still need. The oldest of them then takes the place of the `RemoteLog`'s. The keeper looks at the claims again
+//!   between listing objects and deleting them. No clock is involved. Unknown objects are only reported.
+//!   After a claim without continuity, the cluster may be a clone. Until `dohle remote claim`, it then deletes only its
+//!   backups from that claim on, and the uploads whose nonces repeat a part of that claim's token. All other objects
+//!   are *inherited*, and a purged topic that has any stays in the metadata.
 //!
 //! Start reading at `segment_list.rs`, then `summary.rs`, `writer.rs` and `bucket.rs`.
 

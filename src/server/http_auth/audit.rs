@@ -316,7 +316,8 @@ fn describe_cluster_restore(call: &Call, bytes: &Bytes) -> Option<()> {
     let url = StoreUrl::parse(&request.url).ok().map(|_| format!("from={}", excerpt(&request.url)));
     let dry_run = request.validate_only.then(|| "dry run".to_owned());
     let skipped = request.skip_topics.iter().map(|name| format!("skip-topic={}", excerpt(name)));
-    call.add(&cluster(), &join(dry_run.into_iter().chain(url).chain(skipped)));
+    let accept_loss = request.accept_loss.then(|| "accept-loss".to_owned());
+    call.add(&cluster(), &join(dry_run.into_iter().chain(url).chain(accept_loss).chain(skipped)));
     Some(())
 }
 

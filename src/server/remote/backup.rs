@@ -5,9 +5,11 @@
 //!
 //! - `contents.rs` defines what a backup holds, `codec.rs` its format, and `files.rs` its name.
 //! - `offsets.rs` decides which group offsets it may hold, and `schemas.rs` reads the schema registry's records.
+//! - `earlier_lists.rs` keeps the deleted records that those offsets still need.
 
 pub(super) mod codec;
 pub(super) mod contents;
+pub(super) mod earlier_lists;
 pub(super) mod files;
 pub(super) mod local_client;
 pub(super) mod offsets;
@@ -22,14 +24,17 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use self::contents::{Backup, Catalog, Cleanup, Protection};
+use self::earlier_lists::{OldestLists, keep_needed};
 use self::files::{BACKUPS_PREFIX, BackupFile};
 use self::local_client::connect_locally;
 use self::offsets::OffsetTracker;
 use self::schemas::{Schemas, read_schemas};
 use crate::base::clock::WallMillis;
+use crate::base::counts::count_of;
 use crate::base::error::HintedError;
 use crate::broker::Broker;
 use crate::metadata::Image;
+use crate::metadata::remote::Remote;
 use crate::remote::{Bucket, RemoteError};
 use crate::server::lazy_reactor::LazyReactor;
 
@@ -67,12 +72,14 @@ struct State {
 
 impl Backups {
     /// Writes a backup of `image`, unless nothing has changed. After a success, the newest backup in the store names
-    /// the remote logs of `image` or later ones. The call may be cancelled.
+    /// the remote logs of `image` or later ones. `seen` is the metadata since the last success. The call may be
+    /// cancelled.
     pub(super) async fn advance(
         &mut self,
         broker: &Broker,
         bucket: &Bucket,
         image: &Arc<Image>,
+        seen: Vec<Remote>,
     ) -> Result<(), HintedError> {
         let reactor = self.reactor.get_or_insert_with(|| LazyReactor::background(broker.world(), "remote-backup"));
         let mut state = self.state.clone();
@@ -80,7 +87,7 @@ impl Backups {
         let bucket = bucket.clone();
         let image = Arc::clone(image);
         let round = move || async move {
-            let result = Box::pin(state.run_round(&broker, &bucket, &image)).await;
+            let result = Box::pin(state.run_round(&broker, &bucket, &image, &seen)).await;
             Ok((state, result))
         };
         let (state, result) = reactor.call(round).await.map_err(|status| HintedError::new(status.message()))?;
@@ -91,10 +98,20 @@ impl Backups {
     pub(super) fn status(&self) -> BackupStatus {
         self.state.status.clone()
     }
+
+    pub(super) fn oldest_lists(&self) -> OldestLists {
+        self.state.newest.as_ref().map(|(_, newest)| OldestLists::of(&newest.catalog)).unwrap_or_default()
+    }
 }
 
 impl State {
-    async fn run_round(&mut self, broker: &Broker, bucket: &Bucket, image: &Image) -> Result<(), HintedError> {
+    async fn run_round(
+        &mut self,
+        broker: &Broker,
+        bucket: &Bucket,
+        image: &Image,
+        seen: &[Remote],
+    ) -> Result<(), HintedError> {
         let store = image.remote().store().ok_or("the cluster has no directory in the store yet")?;
         let name = BackupFile::name_prefix(store.claim.number, image.applied());
         if let Some(newest) = self.find_newest(bucket).await?
@@ -110,6 +127,9 @@ impl State {
         let cluster = connect_locally(broker);
         let updated = timeout(OFFSETS_TIMEOUT, Box::pin(self.offsets.update(broker, &cluster, image))).await;
         let held_back_by = updated.unwrap_or_else(|_| Some("timed out reading the offsets of the groups".to_owned()));
+        let previous = self.newest.as_ref().map(|(_, newest)| &newest.catalog);
+        let keeping = keep_needed(&mut catalog, previous, seen, &self.offsets.needs());
+        let held_back_by = held_back_by.map(|reason| explain_kept_space(reason, keeping));
 
         // The schemas are read after the image was taken, so they include that of every record that it names.
         let schemas = Box::pin(read_schemas(&cluster, image, &self.schemas)).await;
@@ -157,4 +177,15 @@ impl State {
         }
         Ok(newest)
     }
+}
+
+/// Continues the reason why the offsets are held back, if that makes some `partitions` keep deleted records.
+fn explain_kept_space(reason: String, partitions: u64) -> String {
+    if partitions == 0 {
+        return reason;
+    }
+    format!(
+        "{reason}; the store keeps deleted records of {} until the offsets advance",
+        count_of(partitions, "partition")
+    )
 }

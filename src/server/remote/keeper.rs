@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::{join, join3};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
 
+use super::backup::earlier_lists::{History, OldestLists};
 use super::backup::{BackupStatus, Backups};
 use super::claims::Role;
 use super::kept::KeptObjects;
@@ -69,6 +70,9 @@ struct Inner {
     verified: watch::Sender<Option<Arc<Image>>>,
     /// The metadata by which objects may be deleted, with its index. With `None`, a sweep deletes only old backups.
     sweepable: watch::Sender<Option<(MetadataIndex, Remote)>>,
+    history: Mutex<History>,
+    /// These are updated before an image becomes sweepable, so they are from its backup or a later one.
+    oldest_lists: Mutex<OldestLists>,
 }
 
 impl RemoteService {
@@ -83,6 +87,8 @@ impl RemoteService {
             status: Mutex::default(),
             verified: watch::Sender::new(None),
             sweepable: watch::Sender::new(None),
+            history: Mutex::default(),
+            oldest_lists: Mutex::default(),
         }));
         let task = broker.world().executor.spawn("remote.keeper", Box::pin(service.clone().run()));
         Some((service, task))
@@ -101,7 +107,9 @@ impl RemoteService {
         let service = self.clone();
         let shared = bucket.clone();
         let maintenance = self.0.access.run(async move {
-            join(Box::pin(service.write_backups(&shared)), Box::pin(service.sweep_garbage(&shared))).await;
+            let backups = Box::pin(service.write_backups(&shared));
+            let sweeps = Box::pin(service.sweep_garbage(&shared));
+            join3(service.record_history(), backups, sweeps).await;
         });
         join(Box::pin(self.run_rounds(&bucket, &mut schedule)), maintenance).await;
     }
@@ -181,6 +189,14 @@ impl RemoteService {
         status.claim_error = error;
     }
 
+    async fn record_history(&self) {
+        let mut images = self.0.broker.images();
+        while images.changed().await.is_ok() {
+            let image = Arc::clone(&images.borrow_and_update());
+            self.0.history.lock().observe(self.0.broker.node(), &image);
+        }
+    }
+
     /// Writes a backup after each of this process's rounds, and hands its image to the sweep two rounds later.
     async fn write_backups(&self, bucket: &Bucket) {
         let mut verified = self.0.verified.subscribe();
@@ -204,7 +220,12 @@ impl RemoteService {
                 }
             }
 
-            let written = Box::pin(backups.advance(&self.0.broker, bucket, &image)).await;
+            let seen = self.0.history.lock().list_until(image.applied());
+            let written = Box::pin(backups.advance(&self.0.broker, bucket, &image, seen)).await;
+            if written.is_ok() {
+                self.0.history.lock().forget_until(image.applied());
+                *self.0.oldest_lists.lock() = backups.oldest_lists();
+            }
             let mut status = self.0.status.lock();
             match &written {
                 Ok(()) => backlog.push(image.applied(), image.remote().clone()),
@@ -257,7 +278,7 @@ impl RemoteService {
             return sweep.error.map_or(Ok(()), |error| Err(error.into()));
         };
         kept.begin(&sweep, planner);
-        let jobs = planner.plan(remote.logs());
+        let jobs = planner.plan(self.0.oldest_lists.lock().hold_back(&remote));
         let complete = sweep.run(&jobs).await;
         planner.finish(&complete);
 

@@ -7,7 +7,8 @@
 //! Nothing is visible until every record has been copied. The later steps take seconds, and each comes before what
 //! depends on it. Every step only adds what this cluster lacks, so a restore can stop anywhere and be repeated.
 //!
-//! - `source.rs` finds the backup, and follows a source that is still running. `copy.rs` copies the records.
+//! - `source.rs` finds the backup, and follows a source that is still running.
+//! - `segments.rs` selects the records, and `copy.rs` copies them.
 //! - `plan.rs` decides about topics, settings and schemas, `access.rs` about ACLs, and `positions.rs` about offsets.
 //! - `apply.rs` changes the cluster, `audit.rs` records that, and `report.rs` describes the result.
 
@@ -18,6 +19,7 @@ mod copy;
 mod plan;
 mod positions;
 mod report;
+mod segments;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -34,9 +36,10 @@ use self::apply::Target;
 pub(crate) use self::audit::RestoreAudit;
 use self::copy::{CopiedLogs, Copier};
 use self::plan::Plan;
-use self::positions::{Needs, Ranges};
+use self::positions::Ranges;
 use self::source::Source;
-use super::backup::contents::{Cleanup, Protection};
+use super::backup::contents::{Cleanup, Offsets, Protection};
+use super::backup::earlier_lists::list_needs;
 use crate::base::error::HintedError;
 use crate::base::ids::{Offset, TopicId};
 use crate::broker::Broker;
@@ -50,6 +53,8 @@ use crate::server::lazy_reactor::LazyReactor;
 /// How long a restore waits for this cluster's own directory, which a new cluster creates just after it has started.
 const DIRECTORY_WAIT: Duration = Duration::from_secs(30);
 const DIRECTORY_RETRY: Duration = Duration::from_millis(250);
+
+const MOVED_ON_HINT: &str = "the source has deleted it during the copy; run the command again to use its newer offsets";
 
 /// Restores the newest backup at the request's URL. The caller must have checked that the sender is a super user.
 ///
@@ -109,13 +114,26 @@ async fn run(
     let restores_schemas = Box::pin(target.check_schemas(&backup.schemas, &plan)).await?;
     Box::pin(restore_topics(&target, &source, &plan, None)).await?;
     let mut offsets = Box::pin(source.choose_offsets(&bucket, plan.is_resumed, false)).await?;
+    let accepts_loss = request.accept_loss;
+    let mut ranges = Box::pin(find_ranges(&source, &image, &plan, offsets.as_deref(), accepts_loss)).await?;
+    report::check_gaps(catalog, offsets.as_deref(), &ranges, accepts_loss)?;
 
     if !request.validate_only {
         begin("copying records");
-        let needs = positions::list_needs(catalog, &plan, offsets.as_deref());
-        let copier = Copier { source: &source, target: &bucket, index: image.applied(), needs: &needs, progress };
+        let needs = list_needs(offsets.as_deref());
+        let index = image.applied();
+        let copier = Copier { source: &source, target: &bucket, index, needs: &needs, accepts_loss, progress };
         let logs = Box::pin(copier.copy_topics(&plan.list_new_tiered(), world.entropy.next_u64())).await?;
         Box::pin(open_own_directory(broker)).await?; // T7: the copies must be where the brokers will look
+
+        // A running source may have advanced its offsets during the copy, and deleted what only the older ones need.
+        for (key, range) in &mut ranges {
+            if let Some(log) = logs.get(key) {
+                *range = log.start..log.end();
+            }
+        }
+        let checked = report::check_gaps(catalog, offsets.as_deref(), &ranges, accepts_loss);
+        checked.map_err(|error| error.with_hint(MOVED_ON_HINT))?;
 
         // The cluster may have been locked during the copy.
         let image = target.current_image().await?;
@@ -141,14 +159,13 @@ async fn run(
 
         // A restore on another broker may have created some of the topics from an older backup.
         offsets = Box::pin(source.choose_offsets(&bucket, true, false)).await?;
-    }
+        let image = target.current_image().await?;
+        ranges = Box::pin(find_ranges(&source, &image, &plan, offsets.as_deref(), accepts_loss)).await?;
+        let checked = report::check_gaps(catalog, offsets.as_deref(), &ranges, accepts_loss);
+        checked.map_err(|error| error.with_context("the topics were created, but no offsets were restored"))?;
 
-    let needs = positions::list_needs(catalog, &plan, offsets.as_deref());
-    let image = target.current_image().await?;
-    let ranges = Box::pin(find_ranges(&source, &image, &needs)).await;
-    if !request.validate_only {
         begin("restoring offsets");
-        for position in positions::list_positions(offsets.as_deref(), &ranges) {
+        for position in positions::list_positions(catalog, offsets.as_deref(), &ranges) {
             Box::pin(target.restore_offsets(&position.group)).await?;
         }
         info!(event = "remote.restored", source = source.directory(), "restored a cluster from its store");
@@ -163,17 +180,25 @@ async fn run(
 }
 
 /// Returns the offsets that the partitions have here, or would have after a restore.
-async fn find_ranges(source: &Source, image: &Image, needs: &Needs) -> Ranges {
+async fn find_ranges(
+    source: &Source,
+    image: &Image,
+    plan: &Plan,
+    offsets: Option<&Offsets>,
+    accepts_loss: bool,
+) -> Result<Ranges, HintedError> {
     let mut ranges = Ranges::new();
-    for (&(topic, index), need) in needs {
-        let range = if image.topics().get(topic).is_some() {
-            image.remote().live_log(topic, index).map_or(Offset(0)..Offset(0), |log| log.start..log.end())
+    let Some(offsets) = offsets else { return Ok(ranges) };
+    let needs = list_needs([offsets]);
+    for key in positions::list_partitions(&source.first.backup.catalog, plan, offsets) {
+        let range = if image.topics().get(key.0).is_some() {
+            image.remote().live_log(key.0, key.1).map_or(Offset(0)..Offset(0), |log| log.start..log.end())
         } else {
-            Box::pin(source.predict_range((topic, index), *need)).await
+            Box::pin(source.predict_range(key, needs.get(&key).copied(), accepts_loss)).await?
         };
-        ranges.insert((topic, index), range);
+        ranges.insert(key, range);
     }
-    ranges
+    Ok(ranges)
 }
 
 /// Returns this cluster's directory, once this node may write to it.

@@ -281,13 +281,18 @@ impl StoreChecker {
             }
         }
         for entry in self.read_newest_backup() {
-            let Entry::Log(log) = entry else { continue };
-            if log.list_size > 0 {
-                let topic = TopicId(Uuid(log.topic_id[..].try_into().expect("a topic id has 16 bytes")));
-                let version = UploadId { index: MetadataIndex(log.upload_index), nonce: log.upload_nonce };
-                let checksum = Checksum { size: log.list_size, crc: log.list_crc };
-                named.push(("the newest backup", (topic, PartitionIndex(log.partition)), version, checksum));
-            }
+            let (topic, partition, index, nonce, size, crc) = match entry {
+                Entry::Log(it) if it.list_size > 0 => {
+                    (it.topic_id, it.partition, it.upload_index, it.upload_nonce, it.list_size, it.list_crc)
+                }
+                Entry::EarlierList(it) => {
+                    (it.topic_id, it.partition, it.upload_index, it.upload_nonce, it.list_size, it.list_crc)
+                }
+                _ => continue,
+            };
+            let topic = TopicId(Uuid(topic[..].try_into().expect("a topic id has 16 bytes")));
+            let version = UploadId { index: MetadataIndex(index), nonce };
+            named.push(("the newest backup", (topic, PartitionIndex(partition)), version, Checksum { size, crc }));
         }
 
         for (holder, key, version, checksum) in named {

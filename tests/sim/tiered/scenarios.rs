@@ -21,8 +21,8 @@ use tokio::sync::watch;
 
 use super::steps::{
     FIRST, ORDERS, PARTITIONS, can_fetch, claim_store, commit_offset, configure, create_topic, delete_records,
-    give_up_records, has_ownership, leader_host, remote_log, run_on_node, start_and_fill, topic_id, wait_until_ok,
-    wait_until_swept, wait_until_tiered, write_and_tier, written_end,
+    give_up_records, has_ownership, leader_host, move_start, remote_log, run_on_node, start_and_fill, topic_id,
+    wait_until_ok, wait_until_swept, wait_until_tiered, write_and_tier, written_end,
 };
 use super::{Storage, StoreChecker, reports_damage};
 use crate::accidents::test_cluster::{DATA_DIR, Outcome, TestCluster, VOTERS};
@@ -318,8 +318,8 @@ pub fn copy_of_the_cluster_starts(cluster: &mut TestCluster<'_>, storage: &Stora
 const RESULTS: &str = "results";
 const GROUP: &str = "application";
 
-/// Loses a cluster while an application runs, whose results are uploaded later than its input. The restored cluster
-/// must have a prefix of each partition, and an offset whose results are all there.
+/// Loses a cluster while an application runs, which deletes its input, and whose results are uploaded later than that.
+/// The restored cluster must have an offset whose results are all there, and all uploaded input from that offset on.
 pub fn lost_cluster_is_restored(cluster: &mut TestCluster<'_>, storage: &Storage) -> Outcome {
     start_and_fill(cluster, &ALL_VOTERS)?;
     create_topic(cluster, RESULTS, 1, &ALL_VOTERS)?;
@@ -328,6 +328,18 @@ pub fn lost_cluster_is_restored(cluster: &mut TestCluster<'_>, storage: &Storage
     cluster.hosts.wait_until("a backup has the offset", |_| {
         storage.checker.borrow().read_newest_backup().iter().any(|entry| matches!(entry, Entry::Committed(_)))
     })?;
+
+    // Deleted input must leave the store once the offsets have passed it.
+    commits.extend([process_and_delete_orders(cluster, storage)?]);
+    wait_until_swept(cluster, storage)?;
+
+    // In most runs, no more results are uploaded, so the offsets stay behind the input that is deleted.
+    if cluster.rng.chance(70) {
+        configure(cluster, RESULTS, &[("dohle.remote.roll.ms", "86400000")])?;
+        for _ in 0..3 {
+            commits.extend([process_and_delete_orders(cluster, storage)?]);
+        }
+    }
     for _ in 0..cluster.rng.between(3, 8) {
         commits.extend([process_orders(cluster)?]);
         cluster.hosts.advance(Duration::from_millis(cluster.rng.between(200, 1_200)))?;
@@ -354,9 +366,15 @@ pub fn lost_cluster_is_restored(cluster: &mut TestCluster<'_>, storage: &Storage
         ));
     }
 
+    // `finish` reads all records from the start on.
+    let start = remote_log(&image, ORDERS, FIRST).start;
+    if start > offset {
+        return Err(format!("the group needs the uploaded input from offset {offset} on, but that starts at {start}"));
+    }
+    cluster.starts.insert((ORDERS, FIRST), start);
     for ((name, index), records) in &mut cluster.acknowledged {
-        let end = end_of(name, *index);
-        records.retain(|offset, _| *offset < end);
+        let restored = remote_log(&image, name, *index);
+        records.retain(|offset, _| (restored.start..restored.end()).contains(offset));
     }
     write_and_tier(cluster)?;
     if storage.store.objects(&source) != source_objects {
@@ -372,6 +390,25 @@ fn process_orders(cluster: &mut TestCluster<'_>) -> Outcome<(Offset, Offset)> {
     let offset = written_end(cluster, ORDERS);
     commit_offset(cluster, GROUP, offset)?;
     Ok((offset, written_end(cluster, RESULTS)))
+}
+
+/// Like `process_orders`, and then deletes all or nearly all of the input. It first waits until a backup has that
+/// input, so that the restore must not find any gap.
+fn process_and_delete_orders(cluster: &mut TestCluster<'_>, storage: &Storage) -> Outcome<(Offset, Offset)> {
+    let (offset, results_end) = process_orders(cluster)?;
+    let orders = topic_id(cluster, ORDERS)?;
+    let has_input = |entry: &Entry| {
+        let Entry::Log(log) = entry else { return false };
+        log.topic_id[..] == orders.0.0 && log.partition == FIRST.0 && log.end >= offset.0
+    };
+    cluster.hosts.wait_until("a backup has the input", |_| {
+        storage.checker.borrow().read_newest_backup().iter().any(has_input)
+    })?;
+
+    let start = offset.plus(*cluster.rng.pick(&[0, -2]));
+    move_start(cluster, start)?;
+    cluster.wait_for("the start has moved", |image| remote_log(image, ORDERS, FIRST).start == start)?;
+    Ok((offset, results_end))
 }
 
 /// Starts a new cluster of one node with the same store, and runs `dohle cluster restore` there.

@@ -159,6 +159,14 @@ pub fn wait_until_swept(cluster: &mut TestCluster<'_>, storage: &Storage) -> Out
 /// Deletes the first half of the first partition of `ORDERS`, with DeleteRecords.
 pub fn delete_records(cluster: &mut TestCluster<'_>) -> Outcome {
     let start = Offset(written_end(cluster, ORDERS).0 / 2);
+    move_start(cluster, start)?;
+    cluster.starts.insert((ORDERS, FIRST), start);
+    cluster.acknowledged.entry((ORDERS, FIRST)).or_default().retain(|offset, _| *offset >= start);
+    Ok(())
+}
+
+/// Sends DeleteRecords for the first partition of `ORDERS`. The test still remembers the deleted records.
+pub fn move_start(cluster: &mut TestCluster<'_>, start: Offset) -> Outcome {
     cluster.run_client("delete records", async move |client| {
         let name = Text::from_static(ORDERS);
         let leader = Target::Leader(TopicPartition::new(&name, FIRST));
@@ -173,10 +181,7 @@ pub fn delete_records(cluster: &mut TestCluster<'_>) -> Outcome {
                 Err(failure) => return Err(failure.error),
             }
         }
-    })?;
-    cluster.starts.insert((ORDERS, FIRST), start);
-    cluster.acknowledged.entry((ORDERS, FIRST)).or_default().retain(|offset, _| *offset >= start);
-    Ok(())
+    })
 }
 
 /// Expects from now on that each partition starts after all records that have been acknowledged so far.

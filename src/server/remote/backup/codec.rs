@@ -9,7 +9,8 @@ use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 
 use super::contents::{
-    BackedUpList, BackedUpLog, BackedUpTopic, Backup, Catalog, Cleanup, Offsets, Protection, Settings, is_backed_up,
+    BackedUpList, BackedUpLog, BackedUpTopic, Backup, Catalog, Cleanup, EarlierList, Offsets, Protection, Settings,
+    is_backed_up,
 };
 use crate::base::clock::WallMillis;
 use crate::base::data_format::DATA_FORMAT;
@@ -101,6 +102,9 @@ fn encode_catalog(catalog: &Catalog, add: &mut dyn FnMut(Entry)) {
         encode_settings(Some(&Owner::TopicId(encode_id(id.0))), &topic.settings, add);
         for (index, log) in &topic.logs {
             add(Entry::Log(encode_log((*id, *index), log)));
+            for list in &log.earlier {
+                add(Entry::EarlierList(encode_earlier_list((*id, *index), list)));
+            }
         }
     }
     for acl in &catalog.acls {
@@ -135,6 +139,18 @@ fn encode_log((topic, index): PartitionKey, log: &BackedUpLog) -> proto::BackedU
         bytes: list.bytes,
         newest_timestamp_ms: list.newest_timestamp.0,
         ..bounds
+    }
+}
+
+fn encode_earlier_list((topic, index): PartitionKey, list: &EarlierList) -> proto::BackedUpEarlierList {
+    proto::BackedUpEarlierList {
+        topic_id: encode_id(topic.0),
+        partition: index.0,
+        upload_index: list.version.index.0,
+        upload_nonce: list.version.nonce,
+        list_size: list.checksum.size,
+        list_crc: list.checksum.crc,
+        until: list.until.0,
     }
 }
 
@@ -225,6 +241,15 @@ impl Decoder {
                 }
                 topic.logs.insert(PartitionIndex(it.partition), decode_log(&it));
             }
+            Entry::EarlierList(it) => {
+                let log = find_topic(catalog, &it.topic_id)?.logs.get_mut(&PartitionIndex(it.partition));
+                let log = log.ok_or("it has a segment list without its log")?;
+                log.earlier.push(EarlierList {
+                    version: UploadId { index: MetadataIndex(it.upload_index), nonce: it.upload_nonce },
+                    checksum: Checksum { size: it.list_size, crc: it.list_crc },
+                    until: Offset(it.until),
+                });
+            }
             Entry::Setting(it) => add_setting(catalog, it)?,
             Entry::Acl(it) => catalog.acls.push(decode_acl(it).map_err(malformed)?),
             Entry::Quota(it) => {
@@ -293,7 +318,8 @@ fn decode_log(log: &proto::BackedUpLog) -> BackedUpLog {
         bytes: log.bytes,
         newest_timestamp: WallMillis(log.newest_timestamp_ms),
     };
-    BackedUpLog { start: Offset(log.start), end: Offset(log.end), list: (log.end > log.start).then_some(list) }
+    let list = (log.end > log.start).then_some(list);
+    BackedUpLog { start: Offset(log.start), end: Offset(log.end), list, earlier: Vec::new() }
 }
 
 fn find_topic<'a>(catalog: &'a mut Catalog, id: &[u8]) -> Result<&'a mut BackedUpTopic, HintedError> {

@@ -55,11 +55,22 @@ pub(crate) struct Offsets {
     pub groups: CommittedOffsets,
     /// Those ends, for the partitions that had records.
     pub ends: BTreeMap<PartitionKey, Offset>,
-    /// The starts from before the groups were read, unless they were 0. A group still needed every record from its
-    /// offset or from this start on, whichever is higher.
+    /// The starts from before the groups were read, unless they were 0.
     pub starts: BTreeMap<PartitionKey, Offset>,
     /// The topics whose records did not reach the store. If that has changed since, they may still lack output.
     pub unawaited: BTreeSet<TopicId>,
+}
+
+impl Offsets {
+    pub(crate) fn start_of(&self, key: PartitionKey) -> Offset {
+        self.starts.get(&key).copied().unwrap_or_default()
+    }
+
+    /// Returns whether a group needs the records from its committed offset on. One that was already behind the start
+    /// has lost its position at the source, and is often no longer in use.
+    pub(crate) fn is_needed(&self, key: PartitionKey, committed: Offset) -> bool {
+        committed >= self.start_of(key)
+    }
 }
 
 /// How a cluster controls access to its records.
@@ -149,12 +160,22 @@ impl Cleanup {
     }
 }
 
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct BackedUpLog {
     pub start: Offset,
     pub end: Offset,
     /// `None` if the store has no records from the start on.
     pub list: Option<BackedUpList>,
+    /// The replaced lists with deleted records that a group still needs, oldest first.
+    pub earlier: Vec<EarlierList>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct EarlierList {
+    pub version: UploadId,
+    pub checksum: Checksum,
+    /// The next list has all records of this one from this offset on.
+    pub until: Offset,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -174,11 +195,15 @@ impl From<RemoteLog> for BackedUpLog {
             bytes: segments.bytes,
             newest_timestamp: segments.newest_timestamp,
         });
-        Self { start: log.start, end: log.end(), list }
+        Self { start: log.start, end: log.end(), list, earlier: Vec::new() }
     }
 }
 
 impl Catalog {
+    pub(crate) fn log(&self, (topic, index): PartitionKey) -> Option<&BackedUpLog> {
+        self.topics.get(&topic)?.logs.get(&index)
+    }
+
     /// Fails while the metadata may name older segment lists than the newest backup does.
     pub(crate) fn of(image: &Image, resolve_cleanup: &dyn Fn(TopicId) -> Cleanup) -> Result<Self, HintedError> {
         let quotas = image.quotas().iter().map(|(entity, kind, value)| (entity.clone(), kind, QuotaValue(value)));

@@ -4,8 +4,8 @@
 //! offsets therefore cover that output. A reading is published once the store has every tiered partition up to its end,
 //! so a restored application may repeat input, but never skips input whose output was lost.
 //!
-//! The starts in a backup are newer than its offsets, because the store does not keep deleted records for it. A reading
-//! therefore has the starts from *before* the offsets, which show which deleted records a group still needs.
+//! The starts in a backup are newer than its offsets. A reading therefore has the starts from *before* the offsets,
+//! which show which deleted records a group still needs. `earlier_lists.rs` keeps those in the store.
 //!
 //! A pending reading is kept until it is reached. A newer one would never be reached while uploads lag behind.
 
@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::contents::Offsets;
+use super::earlier_lists::{Needs, list_needs};
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
 use crate::base::ids::{MetadataIndex, Offset, TopicId};
@@ -41,6 +42,12 @@ impl OffsetTracker {
     /// Returns the offsets for a backup of `image`. Adopted ones are ahead of it if they belong to lost metadata.
     pub(crate) fn published(&self, image: &Image) -> Option<Arc<Offsets>> {
         self.published.clone().filter(|offsets| find_lag(offsets, image).is_none())
+    }
+
+    /// Returns what the offsets need that are in a backup, or may yet enter one.
+    pub(super) fn needs(&self) -> Needs {
+        let pending = self.pending.as_ref().map(|(offsets, _)| &**offsets);
+        list_needs(self.published.as_deref().into_iter().chain(pending))
     }
 
     /// Takes a reading if none is pending, and publishes it if `image` has reached it. Otherwise returns the reason.

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::codec::{decode, encode};
-use super::contents::{Backup, Catalog, Cleanup, Offsets, Protection, find_schemas_topic};
+use super::contents::{Backup, Catalog, Cleanup, EarlierList, Offsets, Protection, find_schemas_topic};
+use super::earlier_lists::{History, Needs, OldestLists, keep_needed};
 use super::offsets::{OffsetTracker, combine};
 use super::schemas::CompactedRecords;
 use crate::base::clock::WallMillis;
@@ -19,7 +20,7 @@ use crate::metadata::configs::{ConfigScope, REMOTE_COPY_DISABLE, REMOTE_STORAGE_
 use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorRecord};
 use crate::metadata::partitions::Partition;
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
-use crate::metadata::remote::{RemoteLog, RemoteRecord, RemoteSegments, UploadId};
+use crate::metadata::remote::{Checksum, RemoteLog, RemoteRecord, RemoteSegments, RemoteStore, UploadId};
 use crate::metadata::{Image, MetadataRecord};
 use crate::server::mirror::CommittedOffsets;
 
@@ -100,6 +101,9 @@ fn full_backup() -> Backup {
     });
     let entity = QuotaEntity { user: Some(QuotaName::Default), ..Default::default() };
     catalog.quotas.push((entity, QuotaKind::ProducerByteRate, QuotaValue(10.0)));
+    let version = UploadId { index: MetadataIndex(1), nonce: 2 };
+    let earlier = EarlierList { version, checksum: Checksum { size: 3, crc: 4 }, until: Offset(5) };
+    catalog.topics.get_mut(&INPUT).unwrap().logs.get_mut(&FIRST).unwrap().earlier.push(earlier);
     catalog.users = 2;
     catalog.protection = Protection { requires_login: true, enforces_acls: true, ..Protection::default() };
     Backup {
@@ -128,7 +132,7 @@ fn a_backup_is_read_as_it_was_written_and_any_damage_is_noticed() {
 fn a_backup_with_a_log_outside_its_topic_is_refused() {
     let mut backup = full_backup();
     let topic = backup.catalog.topics.get_mut(&INPUT).unwrap();
-    let log = topic.logs[&FIRST];
+    let log = topic.logs[&FIRST].clone();
     topic.logs.insert(PartitionIndex(1), log);
     assert!(decode(encode(&backup).unwrap()).is_err());
 }
@@ -253,6 +257,58 @@ fn no_reading_is_taken_while_a_mirror_may_lack_the_output_for_its_offsets() {
         let reading = combine(&image, WallMillis(0), committed(&[(INPUT, 20)]), &BTreeMap::new(), ends.clone());
         assert_eq!(reading.is_err(), is_marked);
     }
+}
+
+#[test]
+fn published_and_pending_offsets_need_records_unless_they_were_behind_the_start() {
+    // The partition started at offset 2.
+    for (published, pending, expected) in [(5, 8, Some(5)), (8, 2, Some(2)), (1, 8, Some(8)), (1, 0, None)] {
+        let at = |offset| Offsets { groups: committed(&[(INPUT, offset)]), ..reading(20) };
+        let mut tracker = OffsetTracker::default();
+        tracker.adopt(Some(Arc::new(at(published))));
+        tracker.set_pending(at(pending), MetadataIndex(1));
+        assert_eq!(tracker.needs().get(&(INPUT, FIRST)).map(|need| need.0), expected, "{published}, {pending}");
+    }
+}
+
+/// Returns the catalog of the next backup, and the versions of the earlier lists of `input`, which are their ends.
+fn back_up(image: &Image, previous: &Catalog, history: &History, need: i64) -> (Catalog, Vec<u64>) {
+    let mut catalog = Catalog::of(image, &|_| WEEK).unwrap();
+    let needs = Needs::from([((INPUT, FIRST), Offset(need))]);
+    keep_needed(&mut catalog, Some(previous), &history.list_until(image.applied()), &needs);
+    let versions = catalog.topics[&INPUT].logs[&FIRST].earlier.iter().map(|list| list.version.nonce).collect();
+    (catalog, versions)
+}
+
+#[test]
+fn replaced_lists_are_kept_and_not_swept_until_the_offsets_have_passed_them() {
+    let mut image = source_image();
+    let store = RemoteStore::created(NodeId(1), "cluster", 7, MetadataIndex(1));
+    apply(&mut image, MetadataRecord::Remote(RemoteRecord::StoreSet(Arc::new(store))));
+
+    // No backup sees the second list as the current one.
+    let mut history = History::default();
+    for (start, end) in [(10, 20), (25, 30)] {
+        set_log(&mut image, INPUT, RemoteLog { start: Offset(start), ..uploaded_to(end) });
+        history.observe(NodeId(1), &image);
+    }
+    let (first, versions) = back_up(&image, &source_catalog(), &history, 5);
+    assert_eq!(versions, [10, 20]);
+
+    // Another keeper continues from that backup alone.
+    history.observe(NodeId(2), &image);
+    assert!(history.list_until(image.applied()).is_empty(), "only the keeper knows that its lists still exist");
+    for (need, expected, swept) in [(5, vec![10, 20], 10), (10, vec![20], 20), (20, vec![], 30), (30, vec![], 30)] {
+        let (catalog, versions) = back_up(&image, &first, &history, need);
+        assert_eq!(versions, expected, "{need}");
+        let oldest = OldestLists::of(&catalog);
+        let versions: Vec<u64> = oldest.hold_back(image.remote()).map(|(.., log)| log.version.unwrap().nonce).collect();
+        assert_eq!(versions, [swept, 10], "{need}");
+    }
+
+    // The start passes the remote end, so the log has no current list.
+    set_log(&mut image, INPUT, RemoteLog { start: Offset(40), ..uploaded_to(30) });
+    assert_eq!(back_up(&image, &first, &history, 22).1, [30]);
 }
 
 #[test]

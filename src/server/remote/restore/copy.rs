@@ -13,18 +13,18 @@ use futures_util::stream::{self, StreamExt};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::plan::skip_hint;
-use super::positions::{Needs, choose_start};
-use super::source::Source;
+use super::segments::select_segments;
+use super::source::{Source, explain_damage};
 use crate::base::error::HintedError;
 use crate::base::ids::{LeaderEpoch, MetadataIndex, Offset, TopicId};
 use crate::grpc::admin::RestoreProgress;
 use crate::log::EpochStart;
 use crate::metadata::remote::{RemoteLog, UploadId};
 use crate::remote::{
-    Bucket, ObjectKind, PartitionKey, RemoteError, RemoteObject, RemoteSegment, SegmentList, SegmentWriter, object_key,
+    Bucket, ObjectKind, PartitionKey, RemoteError, RemoteObject, RemoteSegment, SegmentList, SegmentWriter,
 };
 use crate::server::remote::backup::contents::BackedUpLog;
+use crate::server::remote::backup::earlier_lists::Needs;
 
 /// The partitions that are copied at once. Each holds two data objects in memory.
 const MAX_CONCURRENT_COPIES: usize = 8;
@@ -44,6 +44,8 @@ pub(super) struct Copier<'a> {
     /// An index that this cluster's metadata had reached when the attempt began.
     pub index: MetadataIndex,
     pub needs: &'a Needs,
+    /// Whether deleted records that a group needs may be left out if they are damaged.
+    pub accepts_loss: bool,
     pub progress: &'a watch::Sender<RestoreProgress>,
 }
 
@@ -83,11 +85,12 @@ impl Copier<'_> {
 
     async fn copy_partition(&self, key: PartitionKey, random: u64) -> Result<RemoteLog, HintedError> {
         let mut copy = PartitionCopy { key, last_id: None, random, copied: BTreeMap::new(), written: 0 };
+        let mut need = self.needs.get(&key).copied();
         let mut failures = 0;
         loop {
             let log = self.find_log(key)?;
             let written = copy.written;
-            let mut error = match Box::pin(self.copy_log(&mut copy, log)).await {
+            let mut error = match Box::pin(self.copy_log(&mut copy, &log, need)).await {
                 Ok(copied) => return Ok(copied),
                 Err(error) => error,
             };
@@ -101,8 +104,12 @@ impl Copier<'_> {
                 error = refreshed.err().unwrap_or(error);
             }
             if !matches!(error, RemoteError::Unavailable(_)) {
+                let has_deleted_records = need.take().is_some_and(|need| need < log.start);
+                if has_deleted_records && self.accepts_loss {
+                    continue;
+                }
                 let name = &self.source.first.backup.catalog.topics[&key.0].name;
-                return Err(HintedError::from(error).with_hint(skip_hint(name)));
+                return Err(explain_damage(error, name, has_deleted_records));
             }
             if failures >= MAX_FAILURES {
                 return Err(HintedError::from(error).with_hint("run the command again to continue"));
@@ -116,27 +123,28 @@ impl Copier<'_> {
     fn find_log(&self, (topic, index): PartitionKey) -> Result<BackedUpLog, HintedError> {
         let first_end = self.source.first.backup.catalog.topics[&topic].logs[&index].end;
         let latest = self.source.latest();
-        let log = latest.backup.catalog.topics.get(&topic).and_then(|topic| topic.logs.get(&index)).copied();
+        let log = latest.backup.catalog.log((topic, index)).cloned();
         log.filter(|log| log.end >= first_end).ok_or_else(|| {
             HintedError::new("the source has just given up these records").with_hint("run the command again")
         })
     }
 
-    async fn copy_log(&self, copy: &mut PartitionCopy, log: BackedUpLog) -> Result<RemoteLog, RemoteError> {
-        let Some(named) = log.list else { return Ok(RemoteLog { start: log.start, ..RemoteLog::default() }) };
+    async fn copy_log(
+        &self,
+        copy: &mut PartitionCopy,
+        log: &BackedUpLog,
+        need: Option<Offset>,
+    ) -> Result<RemoteLog, RemoteError> {
+        let selected = Box::pin(select_segments(&self.source.bucket, copy.key, log, need)).await?;
+        let Some(list) = selected else { return Ok(RemoteLog { start: log.start, ..RemoteLog::default() }) };
         if copy.last_id.is_none() {
             Box::pin(self.resume(copy)).await?;
         }
-        let list = self.source.bucket.read_list(copy.key, named.version, named.checksum).await?;
-        if list.segments.last().is_none_or(|last| last.end != log.end) {
-            let reason = "it does not have the offsets that the backup gives".to_owned();
-            return Err(RemoteError::Corrupt { key: object_key(copy.key, named.version, ObjectKind::List), reason });
-        }
 
-        let start = choose_start(log.start, self.needs.get(&copy.key).copied(), &list);
+        let start = list.start;
         let mut segments = Vec::new();
         let mut unsaved_bytes = 0;
-        for original in list.segments.iter().filter(|segment| segment.end > start) {
+        for original in &list.segments {
             if let Some(copied) = copy.copied.get(&original.base).filter(|copied| is_copy_of(copied, original)) {
                 segments.push(*copied);
                 continue;

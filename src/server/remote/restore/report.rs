@@ -1,21 +1,27 @@
 //! Reports what a restore brings back, how old it is, and what is missing. Performs no I/O.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
+use std::ops::Range;
 
-use super::plan::{Action, DEAD_LETTER_SETTINGS, Plan};
+use super::plan::{Action, DEAD_LETTER_SETTINGS, Plan, find_retention_to_lift};
 use super::positions::{Position, Ranges, list_positions};
 use crate::base::clock::WallMillis;
 use crate::base::counts::count_of;
+use crate::base::error::HintedError;
+use crate::base::ids::{Offset, TopicId};
 use crate::base::quote::excerpt;
 use crate::grpc::admin::{NotRestored, RestoreReport, TopicOfBackup};
 use crate::metadata::configs::REMOTE_COPY_DISABLE;
 use crate::remote::PartitionKey;
 use crate::server::remote::backup::contents::{BackedUpTopic, Backup, Catalog, Offsets};
+use crate::server::remote::backup::earlier_lists::list_needs;
 
 const CUT_TRANSACTIONS: &str = "each partition ends where its last upload ended, so a transaction at the end can be \
                                 cut: it may have only some of its records, in only some of its partitions";
-const SKIPPED_INPUT: &str = "an application that wrote to a topic whose records are missing, even an exactly-once one, \
-                             may skip the input from which it made them; reset its offsets to process that again";
+const SKIPPED_INPUT: &str = "An application that wrote to one of them, even an exactly-once one, may skip the input \
+                             from which it made those records. To process that input again, run \
+                             `dohle group reset GROUP --all-topics --to-earliest --execute` before you start it";
 
 /// The most items that one line of a report names.
 const MAX_NAMED_ITEMS: usize = 10;
@@ -33,6 +39,25 @@ pub(super) fn list_first(items: &[impl Display]) -> Option<String> {
     (!items.is_empty()).then(|| named.join("; "))
 }
 
+/// Fails if a group would skip records, unless the user accepts that.
+pub(super) fn check_gaps(
+    catalog: &Catalog,
+    offsets: Option<&Offsets>,
+    ranges: &Ranges,
+    accepts_loss: bool,
+) -> Result<(), HintedError> {
+    let mut gaps = Vec::new();
+    for position in list_positions(catalog, offsets, ranges) {
+        let group = excerpt(&position.group.id).to_string();
+        gaps.extend(position.gaps.iter().map(|gap| format!("group {group} in {}", name_gap(catalog, gap))));
+    }
+    let Some(list) = list_first(&gaps).filter(|_| !accepts_loss) else { return Ok(()) };
+    let message =
+        format!("groups would skip deleted input that cannot be restored, and whose output may be lost: {list}");
+    Err(HintedError::new(message)
+        .with_hint("to continue without that input, add --accept-loss; with --dry-run, that shows the whole report"))
+}
+
 pub(super) fn describe(
     backup: &Backup,
     plan: &Plan,
@@ -42,7 +67,7 @@ pub(super) fn describe(
 ) -> RestoreReport {
     let age = |time: WallMillis| now.0.saturating_sub(time.0).max(0).unsigned_abs();
     let catalog = &backup.catalog;
-    let positions = list_positions(offsets, ranges);
+    let positions = list_positions(catalog, offsets, ranges);
     let groups = positions.len();
     let group_settings: usize = catalog.group_settings.values().map(|settings| settings.len()).sum();
     let mut report = RestoreReport {
@@ -58,6 +83,8 @@ pub(super) fn describe(
         ..RestoreReport::default()
     };
 
+    let short = offsets.map(|offsets| list_short_topics(catalog, offsets, ranges)).unwrap_or_default();
+    let mut incomplete = Vec::new();
     let mut topics: Vec<_> = catalog.topics.iter().map(|(id, topic)| (topic, id)).collect();
     topics.sort_by(|(left, _), (right, _)| left.name.cmp(&right.name));
     for (topic, id) in topics {
@@ -80,24 +107,45 @@ pub(super) fn describe(
             newest_record_age_ms,
         });
         let is_unawaited = offsets.is_some_and(|offsets| offsets.unawaited.contains(id));
-        if let Some(reason) = explain_missing_records(topic, action, is_unawaited) {
+        if let Some(reason) = explain_missing_records(topic, action, is_unawaited, short.contains(id)) {
             report.missing.push(not_restored(format!("the records of {}", topic.name), reason));
+            incomplete.push(topic.name.clone());
         }
     }
-    if groups > 0 && !report.missing.is_empty() {
-        report.warnings.push(SKIPPED_INPUT.to_owned());
+    for id in short.iter().filter(|id| !catalog.topics.contains_key(*id)) {
+        let name = format!("the topic with id {id}");
+        report
+            .missing
+            .push(not_restored(format!("the records of {name}"), "it was deleted after the offsets were read"));
+        incomplete.push(name);
+    }
+    if let Some(offsets) = offsets.filter(|_| groups > 0) {
+        if let Some(list) = list_first(&incomplete) {
+            let warning = format!("group offsets come back, but these topics lack records: {list}. {SKIPPED_INPUT}");
+            report.warnings.push(warning);
+        }
+        report.warnings.extend(describe_deleted(catalog, offsets, ranges));
+        report.warnings.extend(describe_undeleted(catalog, offsets, ranges));
     }
     report.missing.extend(positions.iter().filter_map(|position| describe_gaps(catalog, position)));
-    report.warnings.extend(describe_undeleted(catalog, ranges));
     list_other_omissions(backup, plan, offsets.is_some(), &mut report.missing);
     report
 }
 
-fn describe_gaps(catalog: &Catalog, position: &Position) -> Option<NotRestored> {
-    let mut gaps = Vec::new();
-    for (key, gap) in &position.gaps {
-        gaps.push(format!("{} from offset {} to {}", name_partition(catalog, *key), gap.start, gap.end.plus(-1)));
+/// Returns the topics that are gone, or that end earlier than they did when the offsets were read. It does not matter
+/// why the offsets have stopped waiting for them.
+fn list_short_topics(catalog: &Catalog, offsets: &Offsets, ranges: &Ranges) -> BTreeSet<TopicId> {
+    let mut short = BTreeSet::new();
+    for (key, end) in &offsets.ends {
+        if !catalog.topics.contains_key(&key.0) || ranges.get(key).is_some_and(|range| range.end < *end) {
+            short.insert(key.0);
+        }
     }
+    short
+}
+
+fn describe_gaps(catalog: &Catalog, position: &Position) -> Option<NotRestored> {
+    let gaps: Vec<String> = position.gaps.iter().map(|gap| name_gap(catalog, gap)).collect();
     let reason = format!(
         "it was deleted after the offsets were read, so the group skips it, although its output may be lost: {}",
         list_first(&gaps)?
@@ -105,26 +153,66 @@ fn describe_gaps(catalog: &Catalog, position: &Position) -> Option<NotRestored> 
     Some(not_restored(format!("some input of group {}", excerpt(&position.group.id)), &reason))
 }
 
-fn describe_undeleted(catalog: &Catalog, ranges: &Ranges) -> Option<String> {
-    let mut undeleted = Vec::new();
-    for (key, range) in ranges.iter().filter(|(_, range)| !range.is_empty()) {
-        let log = catalog.topics.get(&key.0).and_then(|topic| topic.logs.get(&key.1));
-        if let Some(log) = log.filter(|log| range.start < log.start) {
-            undeleted.push(format!("{} before offset {}", name_partition(catalog, *key), log.start));
+/// Names the partitions that start later than they did when the offsets were read.
+fn describe_deleted(catalog: &Catalog, offsets: &Offsets, ranges: &Ranges) -> Option<String> {
+    let mut deleted = Vec::new();
+    for (key, range) in ranges {
+        if range.start > offsets.start_of(*key) {
+            deleted.push(format!("{} before offset {}", name_partition(catalog, *key), range.start));
         }
     }
-    let list = list_first(&undeleted)?;
-    Some(format!("some records that the source has deleted are restored, because a group still needs them: {list}"))
+    Some(format!(
+        "some records were deleted after the offsets were read, and no group writes them again unless you run \
+         `dohle group reset`: {}",
+        list_first(&deleted)?
+    ))
+}
+
+/// Names the partitions that get deleted records back, and the retention that their topics give up for that.
+fn describe_undeleted(catalog: &Catalog, offsets: &Offsets, ranges: &Ranges) -> Vec<String> {
+    let mut undeleted = Vec::new();
+    let mut topics = BTreeSet::new();
+    for key in list_needs([offsets]).into_keys() {
+        let Some((log, range)) = catalog.log(key).zip(ranges.get(&key)) else { continue };
+        if !range.is_empty() && range.start < log.start {
+            undeleted.push(format!("{} before offset {}", name_partition(catalog, key), log.start));
+            topics.insert(key.0);
+        }
+    }
+    let Some(list) = list_first(&undeleted) else { return Vec::new() };
+    let mut warnings =
+        vec![format!("some records that the source has deleted come back, because a group still needs them: {list}")];
+    for topic in topics.iter().map(|id| &catalog.topics[id]) {
+        let Some((ms, bytes)) = find_retention_to_lift(topic) else { continue };
+        let name = &topic.name;
+        warnings.push(format!(
+            "topic {name} gets an unlimited retention, so that those records stay. Once its groups have caught up, run \
+             `dohle topic alter {name} --config retention.ms={ms} --config retention.bytes={bytes}`"
+        ));
+    }
+    warnings
+}
+
+fn name_gap(catalog: &Catalog, (key, gap): &(PartitionKey, Range<Offset>)) -> String {
+    format!("{} from offset {} to {}", name_partition(catalog, *key), gap.start, gap.end.plus(-1))
 }
 
 fn name_partition(catalog: &Catalog, (topic, index): PartitionKey) -> String {
     format!("{}-{index}", catalog.topics.get(&topic).map_or("", |topic| topic.name.as_str()))
 }
 
-fn explain_missing_records(topic: &BackedUpTopic, action: Action, is_unawaited: bool) -> Option<&'static str> {
+fn explain_missing_records(
+    topic: &BackedUpTopic,
+    action: Action,
+    is_unawaited: bool,
+    is_short: bool,
+) -> Option<&'static str> {
     match action {
         Action::Restore | Action::AlreadyRestored if topic.has_flag(REMOTE_COPY_DISABLE) => {
             Some("the newer ones were not uploaded, because copying was disabled")
+        }
+        Action::Restore | Action::AlreadyRestored if is_short => {
+            Some("some that were written before the offsets were read did not reach the store")
         }
         Action::Restore | Action::AlreadyRestored => {
             is_unawaited.then_some("some may be missing, because uploads began only after the offsets were read")

@@ -6,7 +6,8 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::positions::choose_start;
+use super::plan::skip_hint;
+use super::segments::{range_of, select_segments};
 use crate::base::error::HintedError;
 use crate::base::ids::Offset;
 use crate::base::object_store::{ObjectStore, ObjectStoreFactory, StoreUrl};
@@ -23,6 +24,9 @@ const MAX_NAMED_DIRECTORIES: usize = 10;
 
 /// How often the backups are listed again because the newest was deleted before it could be read.
 const MAX_LISTINGS: usize = 5;
+
+/// How often a prediction is tried while the store is unavailable.
+const MAX_PREDICTIONS: usize = 3;
 
 /// The directory of the new cluster in which each attempt saves its offsets.
 const RESTORES_PREFIX: &str = "restores/";
@@ -94,14 +98,28 @@ impl Source {
     }
 
     /// Returns the offsets that a copy of a partition would have, if a group needs its records from `need` on.
-    pub(super) async fn predict_range(&self, key: PartitionKey, need: Offset) -> Range<Offset> {
-        let topic = self.first.backup.catalog.topics.get(&key.0);
-        let Some(log) = topic.and_then(|topic| topic.logs.get(&key.1)) else { return Offset(0)..Offset(0) };
-        let Some(named) = log.list.filter(|_| need < log.start) else { return log.start..log.end };
-
-        // A running source may have deleted the list. The prediction is then too cautious at worst.
-        let list = self.bucket.read_list(key, named.version, named.checksum).await;
-        list.map_or(log.start, |list| choose_start(log.start, Some(need), &list))..log.end
+    pub(super) async fn predict_range(
+        &self,
+        key: PartitionKey,
+        need: Option<Offset>,
+        accepts_loss: bool,
+    ) -> Result<Range<Offset>, HintedError> {
+        let catalog = &self.first.backup.catalog;
+        let Some(log) = catalog.log(key) else { return Ok(Offset(0)..Offset(0)) };
+        let visible = log.start..log.end;
+        if need.is_none_or(|need| need >= log.start) {
+            return Ok(visible);
+        }
+        let mut attempts = 1;
+        loop {
+            match Box::pin(select_segments(&self.bucket, key, log, need)).await {
+                Ok(selected) => return Ok(selected.as_ref().map_or(visible, range_of)),
+                Err(RemoteError::Unavailable(_)) if attempts < MAX_PREDICTIONS => attempts += 1,
+                Err(error @ RemoteError::Unavailable(_)) => return Err(error.into()),
+                Err(_) if accepts_loss => return Ok(visible),
+                Err(error) => return Err(explain_damage(error, &catalog.topics[&key.0].name, true)),
+            }
+        }
     }
 
     /// Returns the offsets that no restored topic is behind.
@@ -128,6 +146,17 @@ impl Source {
         }
         Ok(backup.offsets.clone())
     }
+}
+
+/// Explains how a restore can continue although an object of `topic` is missing or corrupt.
+pub(super) fn explain_damage(error: RemoteError, topic: &str, has_deleted_records: bool) -> HintedError {
+    let error = HintedError::from(error).with_hint(skip_hint(topic));
+    if !has_deleted_records {
+        return error;
+    }
+    error
+        .with_hint("if the source is running, it may have just deleted the object; run the command again")
+        .with_hint("to restore the topic without the deleted records that groups still need, add --accept-loss")
 }
 
 fn unreadable(error: &std::io::Error) -> HintedError {

@@ -9,9 +9,9 @@ use tokio::sync::watch;
 use super::access::{check_protection, plan_access};
 use super::audit::list_changes;
 use super::copy::{CopiedLogs, Copier};
-use super::plan::{Action, Plan, choose_settings, list_missing_schemas, list_settings};
-use super::positions::{Needs, Ranges, list_needs, list_positions};
-use super::report::describe;
+use super::plan::{Action, Plan, build_restore, choose_settings, list_missing_schemas, list_settings};
+use super::positions::{Ranges, list_partitions, list_positions};
+use super::report::{check_gaps, describe};
 use super::source::Source;
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
@@ -27,7 +27,8 @@ use crate::metadata::remote::{RemoteLog, UploadId};
 use crate::record::BatchBuilder;
 use crate::remote::{Bucket, ObjectKind, PartitionKey, RemoteSegment, SegmentList, SegmentWriter, object_key};
 use crate::server::remote::backup::codec::encode;
-use crate::server::remote::backup::contents::{BackedUpTopic, Backup, Cleanup, Offsets, Protection};
+use crate::server::remote::backup::contents::{BackedUpTopic, Backup, Cleanup, EarlierList, Offsets, Protection};
+use crate::server::remote::backup::earlier_lists::Needs;
 use crate::server::remote::backup::files::{BACKUPS_PREFIX, BackupFile};
 use crate::server::remote::backup::tests::{
     FIRST, INPUT, OUTPUT, PLAIN, WEEK, committed, create_topic, record, set, source_catalog,
@@ -45,14 +46,17 @@ struct Fixture {
     old: Bucket,
     new: Bucket,
     segments: Vec<RemoteSegment>,
+    /// The remote log after each upload.
+    logs: Vec<RemoteLog>,
     needs: Needs,
+    accepts_loss: bool,
 }
 
 impl Fixture {
     fn new() -> Self {
         let store = MemoryStore::default();
         let [old, new] = ["old", "new"].map(|name| Bucket::new(Arc::new(store.clone()), name, Arc::default()));
-        Self { store, old, new, segments: Vec::new(), needs: Needs::new() }
+        Self { store, old, new, segments: Vec::new(), logs: Vec::new(), needs: Needs::new(), accepts_loss: false }
     }
 
     /// Uploads one more segment, and writes a backup in which the log starts at `start` and the group is at its end.
@@ -75,10 +79,29 @@ impl Fixture {
 
         let mut catalog = source_catalog();
         let log = RemoteLog { start, version: Some(version), segments, ..Default::default() };
+        self.logs.push(log);
         catalog.topics.get_mut(&INPUT).unwrap().logs.insert(FIRST, log.into());
         let offsets = Offsets { groups: committed(&[(INPUT, end.0)]), ..Default::default() };
         let backup = Backup { catalog, offsets: Some(Arc::new(offsets)), ..Default::default() };
         self.old.put(&backup_key(end.0), encode(&backup).unwrap()).await.unwrap();
+    }
+
+    /// Returns a source with the offsets 0 to 3, whose newest backup starts at `start` and keeps the lists of the
+    /// uploads `kept`. The second list has the first two records, and each of the others only its own.
+    async fn with_earlier_lists(start: i64, kept: &[usize]) -> Self {
+        let mut fixture = Self::new();
+        for start in [0, 0, 2, 3] {
+            fixture.upload(start).await;
+        }
+        let mut backup = Backup::clone(&fixture.open().await.first.backup);
+        let log = backup.catalog.topics.get_mut(&INPUT).unwrap().logs.get_mut(&FIRST).unwrap();
+        *log = RemoteLog { start: Offset(start), ..fixture.logs[3] }.into();
+        for old in kept.iter().map(|upload| fixture.logs[*upload]) {
+            let checksum = old.segments.unwrap().list;
+            log.earlier.push(EarlierList { version: old.version.unwrap(), checksum, until: old.end() });
+        }
+        fixture.old.put(&backup_key(9), encode(&backup).unwrap()).await.unwrap();
+        fixture
     }
 
     async fn open(&self) -> Source {
@@ -87,7 +110,14 @@ impl Fixture {
 
     async fn copy(&self, source: &Source, random: u64) -> Result<CopiedLogs, HintedError> {
         let (progress, _) = watch::channel(RestoreProgress::default());
-        let copier = Copier { source, target: &self.new, index: INDEX, needs: &self.needs, progress: &progress };
+        let copier = Copier {
+            source,
+            target: &self.new,
+            index: INDEX,
+            needs: &self.needs,
+            accepts_loss: self.accepts_loss,
+            progress: &progress,
+        };
         Box::pin(copier.copy_topics(&[INPUT], random)).await
     }
 
@@ -176,8 +206,45 @@ async fn a_copy_has_the_deleted_records_that_a_group_needs_if_the_store_does() {
         let log = fixture.copy(&source, 1 << 40).await.unwrap()[&KEY];
         assert_eq!(log.start..log.end(), Offset(start)..Offset(4), "{need}");
         assert_eq!(fixture.verify(log).await.segments[0].base, log.start);
-        assert_eq!(source.predict_range(KEY, Offset(need)).await, log.start..log.end());
+        assert_eq!(source.predict_range(KEY, Some(Offset(need)), false).await, Ok(log.start..log.end()));
     }
+}
+
+#[tokio::test]
+async fn a_copy_has_the_needed_records_of_earlier_lists_but_no_hole() {
+    for (case, start, kept, need, expected) in [
+        ("everything is needed", 3, vec![0, 1, 2], 0, 0),
+        ("a part is needed", 3, vec![1, 2], 1, 1),
+        ("nothing is needed", 3, vec![1, 2], 3, 3),
+        ("the store lacks offset 1", 3, vec![0, 2], 0, 2),
+        ("the start has passed the last upload", 6, vec![1, 2, 3], 1, 1),
+    ] {
+        let mut fixture = Fixture::with_earlier_lists(start, &kept).await;
+        fixture.needs = Needs::from([(KEY, Offset(need))]);
+        let source = fixture.open().await;
+        let log = fixture.copy(&source, 1).await.unwrap()[&KEY];
+        assert_eq!(log.start..log.end(), Offset(expected)..Offset(4), "{case}");
+        assert_eq!(fixture.verify(log).await.segments[0].base, log.start, "{case}");
+        assert_eq!(source.predict_range(KEY, Some(Offset(need)), false).await, Ok(log.start..log.end()), "{case}");
+    }
+}
+
+#[tokio::test]
+async fn damaged_deleted_records_are_left_out_only_on_request() {
+    let mut fixture = Fixture::with_earlier_lists(3, &[1, 2]).await;
+    fixture.needs = Needs::from([(KEY, Offset(0))]);
+    let key = fixture.source_key(1, ObjectKind::List);
+    fixture.store.objects().remove(&key);
+    let source = fixture.open().await;
+    let predicted = source.predict_range(KEY, Some(Offset(0)), false).await.unwrap_err();
+    let copied = fixture.copy(&source, 1).await.unwrap_err();
+    for error in [predicted.to_string(), copied.to_string()] {
+        assert!(error.contains("is missing") && error.contains("--accept-loss"), "{error}");
+    }
+
+    fixture.accepts_loss = true;
+    assert_eq!(fixture.copy(&source, 1).await.unwrap()[&KEY].start, Offset(3));
+    assert_eq!(source.predict_range(KEY, Some(Offset(0)), true).await, Ok(Offset(3)..Offset(4)));
 }
 
 #[tokio::test]
@@ -265,9 +332,9 @@ fn offsets_are_restored_only_within_restored_records_and_the_rest_is_reported() 
     let backup = Backup { catalog: source_catalog(), ..Default::default() };
     let plan = plan_with(&[], &["output"]).unwrap();
     let offsets = Offsets { groups: committed(&[(INPUT, 11), (OUTPUT, 1), (PLAIN, 1)]), ..Default::default() };
-    assert_eq!(list_needs(&backup.catalog, &plan, Some(&offsets)), Needs::from([(KEY, Offset(11))]));
+    assert_eq!(Vec::from_iter(list_partitions(&backup.catalog, &plan, &offsets)), [KEY]);
     let ranges = Ranges::from([(KEY, Offset(0)..Offset(10))]);
-    let positions = list_positions(Some(&offsets), &ranges);
+    let positions = list_positions(&backup.catalog, Some(&offsets), &ranges);
     let restored = positions[0].group.offsets.iter().map(|copy| (copy.topic, copy.offset));
     assert_eq!(Vec::from_iter(restored), [(INPUT, Offset(10))]);
 
@@ -275,7 +342,10 @@ fn offsets_are_restored_only_within_restored_records_and_the_rest_is_reported() 
     let missing: Vec<&str> = report.missing.iter().map(|missing| missing.name.as_str()).collect();
     assert_eq!(missing[..2], ["the records of output", "the records of plain"]);
     assert_eq!((report.newest_record_age_ms, report.offsets_age_ms), (Some(500), Some(500)));
-    assert!(report.warnings.iter().any(|warning| warning.contains("may skip the input")));
+    let warnings = report.warnings.join("\n");
+    for part in ["lack records: output; plain.", "may skip the input", "dohle group reset"] {
+        assert!(warnings.contains(part), "{warnings}");
+    }
 }
 
 #[test]
@@ -287,16 +357,78 @@ fn a_group_whose_input_was_deleted_after_the_reading_is_named_and_continues_at_t
         (7, 0, 7, None),
         (6, 0, 6, None),
         (2, 0, 6, Some("input-0 from offset 2 to 5")),
-        (2, 4, 6, Some("input-0 from offset 4 to 5")),
-        (2, 6, 2, None), // the group had already missed these records at the source
+        (4, 4, 6, Some("input-0 from offset 4 to 5")),
+        (2, 4, 2, None), // the group had already lost its position at the source
+        (2, 6, 2, None),
     ] {
         let starts = BTreeMap::from([(KEY, Offset(earlier_start))]);
         let offsets = Offsets { groups: committed(&[(INPUT, offset)]), starts, ..Default::default() };
-        assert_eq!(list_positions(Some(&offsets), &ranges)[0].group.offsets[0].offset, Offset(expected));
+        let positions = list_positions(&backup.catalog, Some(&offsets), &ranges);
+        assert_eq!(positions[0].group.offsets[0].offset, Offset(expected));
+
+        let rejection = check_gaps(&backup.catalog, Some(&offsets), &ranges, false).err();
+        assert_eq!(rejection.as_ref().and_then(|error| error.message.rsplit("group app in ").next()), gap);
+        assert_eq!(check_gaps(&backup.catalog, Some(&offsets), &ranges, true), Ok(()));
 
         let report = describe(&backup, &plan, Some(&offsets), &ranges, WallMillis(0));
         let named = report.missing.iter().find(|missing| missing.name == "some input of group app");
         assert_eq!(named.and_then(|missing| missing.reason.rsplit(": ").next()), gap, "{offset}, {earlier_start}");
+    }
+}
+
+/// Returns a backup in which `input` starts at offset 8.
+fn trimmed_backup() -> Backup {
+    let mut catalog = source_catalog();
+    catalog.topics.get_mut(&INPUT).unwrap().logs.get_mut(&FIRST).unwrap().start = Offset(8);
+    Backup { catalog, ..Default::default() }
+}
+
+#[test]
+fn a_copy_that_ends_before_deleted_records_of_the_reading_has_a_gap() {
+    let catalog = trimmed_backup().catalog;
+    let ranges = Ranges::from([(KEY, Offset(2)..Offset(5))]);
+    for (end, expected) in [(5, None), (7, Some((KEY, Offset(5)..Offset(7)))), (9, Some((KEY, Offset(5)..Offset(8))))] {
+        let ends = BTreeMap::from([(KEY, Offset(end))]);
+        let offsets = Offsets { groups: committed(&[(INPUT, 2)]), ends, ..Default::default() };
+        assert_eq!(list_positions(&catalog, Some(&offsets), &ranges)[0].gaps, Vec::from_iter(expected), "{end}");
+    }
+}
+
+#[test]
+fn retention_cannot_delete_the_records_again_that_come_back_for_a_group() {
+    let backup = trimmed_backup();
+    for (start, is_lifted) in [(8, false), (2, true)] {
+        let logs = CopiedLogs::from([(KEY, RemoteLog { start: Offset(start), ..Default::default() })]);
+        let command = build_restore(INPUT, &backup.catalog.topics[&INPUT], WEEK, &logs);
+        let Command::RestoreRemoteTopic { configs, .. } = &command else { panic!("it should restore the topic") };
+        assert_eq!(configs.get("retention.ms").map(String::as_str), is_lifted.then_some("-1"));
+
+        let offsets = Offsets { groups: committed(&[(INPUT, start)]), ..Default::default() };
+        let ranges = Ranges::from([(KEY, Offset(start)..Offset(10))]);
+        let report = describe(&backup, &plan_with(&[], &[]).unwrap(), Some(&offsets), &ranges, WallMillis(0));
+        let undo = "dohle topic alter input --config retention.ms=604800000";
+        assert_eq!(report.warnings.iter().any(|warning| warning.contains(undo)), is_lifted, "{report:?}");
+    }
+}
+
+#[test]
+fn output_that_is_lost_between_the_reading_and_the_backup_is_reported() {
+    let mut backup = Backup { catalog: source_catalog(), ..Default::default() };
+    backup.catalog.topics.remove(&PLAIN);
+    let plan = plan_with(&[], &[]).unwrap();
+    for (case, topic, start, end, expected) in [
+        ("it is complete", OUTPUT, 0, 10, None),
+        ("the offsets have stopped waiting for it", OUTPUT, 0, 9, Some("lack records: output.")),
+        ("its records were deleted", OUTPUT, 4, 10, Some("output-0 before offset 4")),
+        ("its topic was deleted", OTHER, 0, 10, Some("lack records: the topic with id")),
+    ] {
+        let ends = BTreeMap::from([((topic, FIRST), Offset(10))]);
+        let offsets = Offsets { groups: committed(&[(INPUT, 5)]), ends, ..Default::default() };
+        let ranges = Ranges::from([(KEY, Offset(0)..Offset(10)), ((OUTPUT, FIRST), Offset(start)..Offset(end))]);
+        let report = describe(&backup, &plan, Some(&offsets), &ranges, WallMillis(0));
+        let warning = report.warnings.iter().find(|warning| warning.contains("dohle group reset"));
+        let is_named = warning.map(|warning| warning.contains(expected.unwrap_or_default()));
+        assert_eq!(is_named, expected.map(|_| true), "{case}: {report:?}");
     }
 }
 

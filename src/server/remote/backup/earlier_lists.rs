@@ -1,0 +1,133 @@
+//! Decides which deleted records stay in the store for a backup's group offsets (T9). Performs no I/O.
+//!
+//! The offsets in a backup are older than its starts, so a group may still need records that the cluster has deleted.
+//! A backup therefore also names the *earlier lists*: replaced segment lists with records that its offsets need, or
+//! those that wait to enter it. A sweep goes by a partition's oldest earlier list instead of its current one. That
+//! spares all later objects too, and deletes them once the offsets have advanced.
+//!
+//! Only a list that the metadata has named is kept. Any other may be from a copy of the cluster, with other records.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::contents::{BackedUpLog, Catalog, EarlierList, Offsets};
+use crate::base::ids::{MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
+use crate::metadata::Image;
+use crate::metadata::remote::{Remote, RemoteLog, RemoteSegments};
+use crate::remote::PartitionKey;
+
+/// The most earlier lists in a backup, so that offsets which are held back cannot make it too large to write. Beyond
+/// that, each partition gives up its oldest ones, and a restore reports the gap.
+const MAX_EARLIER_LISTS: usize = 500_000;
+
+/// The most changes of the metadata that are remembered between two backups. They share most of their memory.
+const MAX_HISTORY: usize = 1_000;
+
+/// The first offset that any group needs, in each partition.
+pub(crate) type Needs = BTreeMap<PartitionKey, Offset>;
+
+pub(crate) fn list_needs<'a>(readings: impl IntoIterator<Item = &'a Offsets>) -> Needs {
+    let mut needs = Needs::new();
+    for reading in readings {
+        for (key, (offset, _)) in reading.groups.values().flatten() {
+            if reading.is_needed(*key, *offset) {
+                let need = needs.entry(*key).or_insert(*offset);
+                *need = (*offset).min(*need);
+            }
+        }
+    }
+    needs
+}
+
+/// The metadata that the keeper has seen since its last backup, oldest first. A segment can be uploaded and deleted
+/// between two backups, so that neither has it in its current list.
+#[derive(Default)]
+pub(crate) struct History(VecDeque<(MetadataIndex, Remote)>);
+
+impl History {
+    /// Forgets everything unless `node` is the keeper, because another keeper may delete the lists.
+    pub(crate) fn observe(&mut self, node: NodeId, image: &Image) {
+        let remote = image.remote();
+        if remote.store().is_none_or(|store| store.keeper != node) {
+            self.0.clear();
+        } else if self.0.back().is_none_or(|(_, last)| !last.is_same(remote)) {
+            if self.0.len() == MAX_HISTORY {
+                self.0.pop_front();
+            }
+            self.0.push_back((image.applied(), remote.clone()));
+        }
+    }
+
+    pub(crate) fn list_until(&self, index: MetadataIndex) -> Vec<Remote> {
+        self.0.iter().take_while(|(seen, _)| *seen <= index).map(|(_, remote)| remote.clone()).collect()
+    }
+
+    pub(crate) fn forget_until(&mut self, index: MetadataIndex) {
+        self.0.retain(|(seen, _)| *seen > index);
+    }
+}
+
+/// Adds the earlier lists to `catalog`, and returns how many partitions have any. They come from the newest backup,
+/// whose catalog is `previous`, and from the metadata that was `seen` since. No sweep has deleted any of those.
+pub(super) fn keep_needed(catalog: &mut Catalog, previous: Option<&Catalog>, seen: &[Remote], needs: &Needs) -> u64 {
+    let mut passed = needs.clone();
+    passed.retain(|key, need| catalog.log(*key).is_some_and(|log| *need < log.start));
+    let limit = MAX_EARLIER_LISTS / passed.len().max(1);
+
+    let mut partitions = 0;
+    for ((topic, index), need) in passed {
+        let Some(log) = catalog.topics.get_mut(&topic).and_then(|topic| topic.logs.get_mut(&index)) else { continue };
+        let backed_up = previous.and_then(|previous| previous.log((topic, index))).cloned();
+
+        // Recovered metadata can name a list that was deleted long ago.
+        let later = seen.iter().filter_map(|remote| remote.live_log(topic, index)).filter(|old| !old.is_recovered);
+        let mut earlier = select_lists(log, backed_up.into_iter().chain(later.map(BackedUpLog::from)), need);
+        log.earlier = earlier.split_off(earlier.len().saturating_sub(limit));
+        partitions += u64::from(!log.earlier.is_empty());
+    }
+    partitions
+}
+
+/// Returns those lists of the `older` states of `log` that may have deleted records from `need` on, oldest first.
+fn select_lists(log: &BackedUpLog, older: impl Iterator<Item = BackedUpLog>, need: Offset) -> Vec<EarlierList> {
+    let mut lists = BTreeMap::new();
+
+    // A state with a later end belongs to lost metadata, and its offsets will be assigned again.
+    for old in older.filter(|old| old.end <= log.end) {
+        let until = old.end.min(log.start);
+        let replaced = old.list.map(|list| EarlierList { version: list.version, checksum: list.checksum, until });
+        for list in old.earlier.into_iter().chain(replaced) {
+            lists.entry(list.version).or_insert(list);
+        }
+    }
+    let is_replaced = |list: &EarlierList| log.list.is_none_or(|current| list.version < current.version);
+    lists.into_values().filter(|list| list.until > need && is_replaced(list)).collect()
+}
+
+/// The oldest earlier list of each partition in the newest backup.
+#[derive(Default)]
+pub(crate) struct OldestLists(BTreeMap<PartitionKey, EarlierList>);
+
+impl OldestLists {
+    pub(super) fn of(catalog: &Catalog) -> Self {
+        let mut oldest = BTreeMap::new();
+        for (id, topic) in &catalog.topics {
+            for (index, log) in &topic.logs {
+                oldest.extend(log.earlier.first().map(|list| ((*id, *index), *list)));
+            }
+        }
+        Self(oldest)
+    }
+
+    /// Returns the logs of `remote`, each with the version and the segment list by which it may be swept.
+    pub(crate) fn hold_back(&self, remote: &Remote) -> impl Iterator<Item = (TopicId, PartitionIndex, RemoteLog)> {
+        remote.logs().map(move |(topic, index, mut log)| {
+            if let Some(oldest) = self.0.get(&(topic, index))
+                && Some(oldest.version) < log.version
+            {
+                log.version = Some(oldest.version);
+                log.segments = Some(RemoteSegments { list: oldest.checksum, ..log.segments.unwrap_or_default() });
+            }
+            (topic, index, log)
+        })
+    }
+}
