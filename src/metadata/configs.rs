@@ -40,6 +40,12 @@ pub(crate) const REMOTE_COPY_DISABLE: &str = "remote.log.copy.disable";
 /// part of a log short that a new replica must copy.
 pub(crate) const TIERED_SEGMENT_BYTES: i64 = 128 * 1024 * 1024;
 
+/// Reduces a `cleanup.policy` to what applies to a tiered topic, which is never compacted. Such a topic can inherit
+/// `compact` from a broker's file, which the controller cannot see.
+pub(crate) fn remove_compaction(policy: &mut Vec<String>) {
+    policy.retain(|item| item != "compact");
+}
+
 /// Parses a boolean setting as the `config` module does.
 pub(crate) fn is_true(value: &str) -> bool {
     value.trim().eq_ignore_ascii_case("true")

@@ -10,7 +10,7 @@ use crate::config::key::{Key, Value};
 use crate::config::{Origin, ResolvedConfig, TopicKeyName, key, table};
 use crate::log::{CleanerConfig, LogOptions, Retention};
 use crate::metadata::Image;
-use crate::metadata::configs::{ConfigScope, TIERED_SEGMENT_BYTES};
+use crate::metadata::configs::{ConfigScope, TIERED_SEGMENT_BYTES, remove_compaction};
 use crate::record::Codec;
 use crate::record::check::{BatchRules, RecordField, TimestampType};
 use crate::record::compression::Compression;
@@ -186,8 +186,13 @@ impl TopicConfigLookup<'_> {
         }
     }
 
-    fn has_policy(&self, policy: &str) -> bool {
-        self.list(key!("cleanup.policy")).iter().any(|wanted| wanted == policy)
+    /// Returns whether the effective `cleanup.policy` includes `wanted`.
+    fn has_policy(&self, wanted: &str) -> bool {
+        let mut policy = self.list(key!("cleanup.policy"));
+        if self.image.is_tiered(self.topic) {
+            remove_compaction(&mut policy);
+        }
+        policy.iter().any(|item| item == wanted)
     }
 
     fn segment_bytes(&self) -> i64 {
@@ -234,11 +239,9 @@ impl TopicConfigLookup<'_> {
             ms: limit(key!("retention.ms")),
             bytes: limit(key!("retention.bytes")).map(i64::unsigned_abs),
         };
-        // A tiered topic can inherit compaction from a default that the controller has not seen.
-        let is_compacted = self.has_policy("compact") && !self.image.is_tiered(self.topic);
         CleanupPolicy {
             delete: self.has_policy("delete").then(retention),
-            compact: is_compacted.then(|| self.compaction_rules()),
+            compact: self.has_policy("compact").then(|| self.compaction_rules()),
             delete_delay_ms: self.number(key!("file.delete.delay.ms")).unsigned_abs(),
         }
     }
@@ -351,6 +354,16 @@ mod tests {
         let limited = resolve("log.local.retention.bytes=7", &[enable, ("local.retention.ms", "-1")]);
         assert_eq!(limited.tiering.local, Retention { ms: None, bytes: Some(7) });
         assert_eq!(resolve("log.segment.bytes=1073741824", &[enable]).log.segment_bytes, 1 << 30);
+    }
+
+    #[test]
+    fn inherited_compaction_has_no_effect_on_a_tiered_topic() {
+        let own = [("remote.storage.enable", "true"), ("max.compaction.lag.ms", "5")];
+        let tiered = resolve("log.cleanup.policy=compact,delete", &own);
+        assert_eq!(tiered, resolve("log.cleanup.policy=delete", &own));
+
+        let plain = resolve("log.cleanup.policy=compact,delete", &own[1..]);
+        assert_eq!((plain.keys_required, plain.log.segment_ms), (true, 5));
     }
 
     #[test]

@@ -11,7 +11,9 @@ use crate::base::ids::{NodeId, TopicId};
 use crate::config::key::{Key, Scope, Value};
 use crate::config::problem::Origin;
 use crate::config::{CLUSTER_SETTING_KEYS, ResolvedConfig, table};
-use crate::metadata::configs::{ConfigScope, Configs, MIN_INSYNC_REPLICAS, TIERED_SEGMENT_BYTES};
+use crate::metadata::configs::{
+    CLEANUP_POLICY, ConfigScope, Configs, MIN_INSYNC_REPLICAS, TIERED_SEGMENT_BYTES, remove_compaction,
+};
 use crate::metadata::partitions::effective_min_isr;
 
 /// The source of a configuration value. The discriminants are the codes used by DescribeConfigs.
@@ -73,6 +75,14 @@ impl ConfigLookup<'_> {
             && let Some(default) = values.last_mut()
         {
             default.value = Value::Integer(TIERED_SEGMENT_BYTES);
+        }
+
+        // A mirror of this topic would otherwise compact its copy.
+        if key.name == CLEANUP_POLICY
+            && is_tiered
+            && let Some(SourcedValue { value: Value::List(policy), .. }) = values.first_mut()
+        {
+            remove_compaction(policy);
         }
         values
     }
@@ -181,7 +191,7 @@ pub(crate) fn type_name(resource_type: i8) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::load;
+    use crate::config::{RawSetting, load};
 
     #[test]
     fn a_new_tiered_topic_is_reported_with_its_smaller_segments() {
@@ -190,5 +200,14 @@ mod tests {
         let key = table::topic_key("segment.bytes").unwrap();
         let values = [false, true].map(|is_tiered| lookup.topic_default(1, is_tiered, key).0);
         assert_eq!(values, [Value::Integer(1 << 30), Value::Integer(128 << 20)]);
+    }
+
+    #[test]
+    fn a_tiered_topic_is_reported_without_the_compaction_that_it_inherits() {
+        let (settings, _) = load(None, [], &[RawSetting::from_set_arg("log.cleanup.policy=compact,delete").unwrap()]);
+        let lookup = ConfigLookup { configs: &Configs::default(), settings: &settings, node: NodeId(1) };
+        let key = table::topic_key(CLEANUP_POLICY).unwrap();
+        let values = [false, true].map(|is_tiered| lookup.topic_default(1, is_tiered, key).0.to_string());
+        assert_eq!(values, ["compact,delete", "delete"]);
     }
 }
