@@ -275,6 +275,43 @@ fn a_crash_before_the_local_start_is_checkpointed_does_not_look_like_a_divergenc
 }
 
 #[test]
+fn a_log_with_records_but_without_snapshots_gets_its_earlier_producers_from_the_store() {
+    const TAIL_EPOCH: LeaderEpoch = LeaderEpoch(4);
+    for is_elected in [false, true] {
+        // Rolling the log directly writes no snapshot.
+        let mut replica = Replica::with_records(REMOTE_EPOCH, batches(PRODUCER, 4));
+        replica.partition.lock().log.roll(WallMillis(0)).unwrap();
+        let mut tail = batch(ProducerId(8), 0);
+        tail.assign(REMOTE_END, TAIL_EPOCH);
+        let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset: REMOTE_END };
+        let marks = Watermarks { high_watermark: Offset(5), log_start: REMOTE_END };
+        replica.partition.on_data(&header, marks, &[tail]).unwrap();
+        replica.partition.flush(|_| {}).unwrap();
+        replica.checkpointed_start = REMOTE_END;
+
+        // A clean stop must not write a snapshot of the incomplete state.
+        replica.recover();
+        assert_eq!(replica.open(), None);
+        replica.partition.close().unwrap();
+        replica.recover();
+        if is_elected {
+            replica.lead();
+            assert_eq!(replica.partition.epoch_if_leader(), None);
+        }
+
+        assert_eq!(replica.restart().unwrap(), [RestartStep::Restore(REMOTE_END)]);
+        assert_eq!(replica.producers(), [(PRODUCER, 3), (ProducerId(8), 0)]);
+        assert_eq!(replica.partition.epoch_at(REMOTE_END), Some(TAIL_EPOCH));
+        assert_eq!(replica.partition.epoch_if_leader().is_some(), is_elected);
+
+        // The state survives without the store.
+        replica.recover();
+        assert_eq!(replica.open().unwrap().log_end, Offset(5));
+        assert_eq!(replica.producers(), [(PRODUCER, 3), (ProducerId(8), 0)]);
+    }
+}
+
+#[test]
 fn a_replica_needs_no_store_once_its_remote_records_are_given_up() {
     let mut replica = Replica::new();
     replica.partition.lock().settings.tiering.is_enabled = false;

@@ -195,3 +195,30 @@ fn replicas_copy_only_the_local_tail_and_can_lead_with_it() {
     check_leader_change_without_store(&cluster, &store, &mut topic);
     check_node_local_path(&mut cluster, &store, &wrong_store, &mut topic);
 }
+
+/// Makes the producer snapshots of the first node unreadable.
+fn damage_snapshots(cluster: &Cluster) {
+    let paths = files(&cluster.partition_dir(1, &format!("{JOBS}-0")));
+    for path in paths.iter().filter(|path| path.ends_with(".snapshot")) {
+        fs::write(path, "damaged").unwrap();
+    }
+}
+
+#[test]
+fn a_retry_of_a_remote_batch_is_recognised_after_all_local_snapshots_are_lost() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    let mut topic = Topic::create_tiered(&cluster, 3);
+
+    // The next upload has no snapshot to start from, but must not forget the producers of the earlier segments.
+    store.take_away();
+    topic.append(1);
+    damage_snapshots(&cluster);
+    store.bring_back();
+    topic.wait_until_tiered();
+
+    cluster.stop(1);
+    damage_snapshots(&cluster);
+    cluster.restart(1);
+    (0..topic.batches.len()).for_each(|index| topic.send(index));
+}
