@@ -120,7 +120,8 @@ impl Restart {
     fn publish(&self, work: RestartWork) {
         let task = match work.step {
             RestartStep::Adopt => "looking for a newer segment list",
-            RestartStep::Reset(_) | RestartStep::Restore(_) => "restarting its log",
+            RestartStep::Reset(_) => "restarting its log",
+            RestartStep::Restore(_) => "loading the state of its producers",
         };
         self.broker.0.store_waits.set(StoreWait {
             topic_id: self.partition.topic,

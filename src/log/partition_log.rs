@@ -55,6 +55,8 @@ pub struct Log {
     pub(super) snapshots: Vec<Offset>,
     /// The snapshots that the next flush must sync. Only a tiered log has any.
     pub(super) unsynced_snapshots: Vec<Offset>,
+    /// The offset at which the producer state began from nothing, or 0 once there is a snapshot.
+    pub(super) producers_known_from: Offset,
     /// The number of bytes appended since the last producer snapshot.
     pub(super) since_snapshot: u64,
     pub(super) log_start: Offset,
@@ -108,6 +110,7 @@ impl Log {
             tail: TailCache::new(options.tail_bytes),
             snapshots: Vec::new(),
             unsynced_snapshots: Vec::new(),
+            producers_known_from: start,
             since_snapshot: 0,
             log_start: start,
             log_end: start,

@@ -184,12 +184,16 @@ impl Log {
 
     /// Replays the latest producer snapshot and all later batches into `visitor`. Used after opening or truncating.
     pub(crate) fn visit_producers(&mut self, visitor: &mut dyn ProducerVisitor) -> Result<(), LogError> {
-        self.replay(Offset(i64::MAX), visitor)
+        let has_snapshot = self.replay(Offset(i64::MAX), visitor)?;
+        self.producers_known_from = if has_snapshot { Offset(0) } else { self.replay_start() };
+        Ok(())
     }
 
-    /// Like [`Self::visit_producers`], but ignores the snapshots beyond `not_after`.
-    fn replay(&mut self, not_after: Offset, visitor: &mut dyn ProducerVisitor) -> Result<(), LogError> {
-        let from = if let Some((at, producers)) = self.snapshot_at_or_before(not_after)? {
+    /// Like [`Self::visit_producers`], but ignores the snapshots beyond `not_after`. Returns whether it has found one.
+    fn replay(&mut self, not_after: Offset, visitor: &mut dyn ProducerVisitor) -> Result<bool, LogError> {
+        let snapshot = self.snapshot_at_or_before(not_after)?;
+        let has_snapshot = snapshot.is_some();
+        let from = if let Some((at, producers)) = snapshot {
             visitor.visit_snapshot(at, producers);
             at
         } else {
@@ -198,7 +202,7 @@ impl Log {
         };
         self.since_snapshot = 0;
         if from >= self.log_end {
-            return Ok(());
+            return Ok(has_snapshot);
         }
         for index in self.segment_index(from)..self.segments.len() {
             let view = self.view_at(index, &ReadRequest::all(from))?;
@@ -226,7 +230,7 @@ impl Log {
                 aborted.into_iter().try_for_each(|transaction| self.add_aborted(transaction))?;
             }
         }
-        Ok(())
+        Ok(has_snapshot)
     }
 }
 

@@ -218,6 +218,7 @@ impl Log {
             self.remove_segment(&segment)?;
         }
         self.remove_snapshots(|_| true)?;
+        self.producers_known_from = offset;
 
         let mut segment = Segment::empty(offset, now);
         // If the segment or the epochs cannot be written now, the next flush or append writes them.

@@ -49,11 +49,6 @@ impl MarkerHistory {
         }
     }
 
-    /// Returns whether the batch that ends at `offset` was seen, or is covered by a snapshot.
-    pub fn reaches(&self, offset: Offset) -> bool {
-        self.complete_from < offset && offset <= self.seen_to
-    }
-
     pub fn truncate_to(&mut self, end: Offset) {
         self.seen_to = self.seen_to.min(end);
     }

@@ -309,11 +309,6 @@ impl Producers {
         self.history.skip_to(offset);
     }
 
-    /// Returns whether this state includes the records before `offset`. It does not if it began there from nothing.
-    pub(crate) fn includes_records_before(&self, offset: Offset) -> bool {
-        self.history.reaches(offset)
-    }
-
     pub(crate) fn has_open_transaction(&self) -> bool {
         !self.transactions.open.is_empty()
     }

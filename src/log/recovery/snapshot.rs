@@ -7,7 +7,8 @@
 //! ```
 //!
 //! Snapshots only speed up recovery, so a corrupt snapshot is skipped in favor of an older one. A tiered log also needs
-//! them for the producers of the records that are only in the store, so its flushes sync them.
+//! one for the producers of the records that are only in the store. Its flushes sync them, and if it has none, it gets
+//! one from the store (T6).
 //!
 //! A snapshot is valid only while every batch after it is still in the log, so compaction removes the snapshots before
 //! the end of each segment that it rewrites. Each segment starts with a snapshot, which survives a truncation to any
@@ -41,7 +42,7 @@ pub struct ProducerEntry {
     pub txn_start: Option<Offset>,
 }
 
-/// The snapshot at the start of an empty log, which is yet to be written. It needs neither the log nor its lock.
+/// The snapshot at the start of a log, which is yet to be written. It needs neither the log nor its lock.
 #[must_use = "no snapshot exists until `write` is called"]
 pub(crate) struct StartSnapshot {
     dir: SegmentDir,
@@ -58,31 +59,42 @@ impl StartSnapshot {
 }
 
 impl Log {
-    /// Begins to give an empty log the state of the records before it, the last of which has the leader epoch `epoch`.
+    /// Begins to give the log the state of the records before `replay_start`. The last of them has the epoch `epoch`.
     ///
     /// Next, flush the log, write the returned snapshot, and call `finish_restore`. The snapshot comes last, so that a
     /// log which has it after a crash has the epoch too.
     pub(crate) fn begin_restore(&mut self, epoch: Option<LeaderEpoch>) -> Result<StartSnapshot, LogError> {
         self.check_usable()?;
-        assert!(self.log_start == self.log_end, "only a log without records can be given the state of earlier ones");
-        self.epochs.clear();
-        if let Some(epoch) = epoch {
-            self.epochs.begin(epoch, self.log_end);
+        let at = self.replay_start();
+
+        // A log with batches has their epochs.
+        if at == self.log_end {
+            self.epochs.clear();
+            if let Some(epoch) = epoch {
+                self.epochs.begin(epoch, at);
+            }
         }
-        Ok(StartSnapshot { dir: self.dir.clone(), at: self.log_end })
+        Ok(StartSnapshot { dir: self.dir.clone(), at })
     }
 
-    /// Records that `snapshot` has been written.
-    pub(crate) fn finish_restore(&mut self, snapshot: &StartSnapshot) {
+    /// Records that `snapshot` has been written. It is removed again if its segment was deleted in the meantime.
+    pub(crate) fn finish_restore(&mut self, snapshot: &StartSnapshot) -> Result<(), LogError> {
         if let Err(position) = self.snapshots.binary_search(&snapshot.at) {
             self.snapshots.insert(position, snapshot.at);
         }
+        self.remove_snapshots_outside()
+    }
+
+    /// Returns the offset before which the producer state knows no batch, because the log was reset there or was
+    /// replayed from there without a snapshot. Returns 0 once there is a snapshot.
+    pub(crate) fn producers_known_from(&self) -> Offset {
+        self.producers_known_from
     }
 
     /// Returns the offset from which producers are replayed if there is no snapshot.
     ///
     /// A follower's log start is usually inside a segment. In a tiered log, the records before it are still visible.
-    pub(super) fn replay_start(&self) -> Offset {
+    pub(crate) fn replay_start(&self) -> Offset {
         let first_base = self.segments.first().filter(|_| self.options.is_tiered).map(Segment::base);
         first_base.map_or(self.log_start, |base| base.min(self.log_start))
     }
@@ -105,6 +117,7 @@ impl Log {
         self.since_snapshot = 0; // if this write fails, wait a full interval before the next attempt
         let path = self.dir.file_path(at, FileKind::Snapshot);
         self.guard_write(|log| log.dir.replace(&path, &encode(producers)).map(drop))?;
+        self.producers_known_from = Offset(0);
         if self.snapshots.last() != Some(&at) {
             self.snapshots.push(at);
         }

@@ -13,9 +13,11 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::abort_check::AbortCheck;
+use super::restart_rules::follows_remote_record;
+use super::start_state::StartState;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::{EpochStart, ExportEpochs, Log, LogError, LogExport, LogSlice, ProducerEntry, ProducerVisitor};
-use crate::metadata::remote::UploadId;
+use crate::metadata::remote::{RemoteLog, UploadId};
 use crate::partition::state::{Partition, PartitionInner};
 use crate::partition::{NotLeaderReason, PartitionError, ProducerLoader};
 use crate::record::{AbortedTransaction, Batch, EndTxnMarker};
@@ -58,6 +60,8 @@ struct Scan {
     producers: ProducerLoader,
     /// The offset of the snapshot that `producers` started with.
     replay_from: Offset,
+    /// The remote log that has the producer state at `replay_from`, if no local snapshot has it.
+    state_source: Option<RemoteLog>,
     /// Where the remote segment begins. This is below the export's first offset if that is in the middle of a batch.
     base: Offset,
 }
@@ -119,7 +123,7 @@ impl SegmentExport {
     ) -> Result<(RemoteSegment, Vec<EpochStart>), ExportError> {
         let bucket = access.bucket()?;
         let range = &self.0.range;
-        let (base, producers) = Box::pin(self.scan(AbortCheck::new(&aborted, range.end))).await?;
+        let (base, producers) = Box::pin(self.scan(access, AbortCheck::new(&aborted, range.end))).await?;
 
         let partition = &self.0.partition;
         let mut writer = SegmentWriter::new(&bucket, (partition.topic, partition.index), id, base);
@@ -141,8 +145,22 @@ impl SegmentExport {
     }
 
     /// Runs the first pass. Returns the base of the remote segment, and the producer state at its end.
-    async fn scan(&self, aborts: AbortCheck) -> Result<(Offset, Vec<ProducerEntry>), ExportError> {
+    async fn scan(
+        &self,
+        access: &RemoteAccess,
+        aborts: AbortCheck,
+    ) -> Result<(Offset, Vec<ProducerEntry>), ExportError> {
         let mut scan = self.on_worker(move |source| source.begin_scan(aborts)).await?;
+
+        // New replicas start from the uploaded snapshot, so it must have the producers of the earlier segments (T6).
+        if let Some(remote) = scan.state_source {
+            let partition = &self.0.partition;
+            let key = (partition.topic, partition.index);
+            let moment = partition.context.moment();
+            let start = Box::pin(StartState::load(access, key, remote, scan.replay_from, moment)).await?;
+            scan.producers.visit_snapshot(start.at, start.producers);
+        }
+
         while scan.position < self.end() {
             scan = self.on_worker(move |source| source.continue_scan(scan)).await?;
         }
@@ -201,6 +219,8 @@ impl Source {
         let from = self.range.from;
         let (found, _) = self.step(from, |log| Ok(log.search_snapshot(&self.range)), |search| search.run())?;
         let (replay_from, snapshot) = found;
+        let is_needed = |remote: &RemoteLog| snapshot.is_none() && follows_remote_record(replay_from, *remote);
+        let state_source = self.partition.remote_log().filter(is_needed);
 
         let mut producers = ProducerLoader::new(self.partition.context.moment());
         match snapshot {
@@ -208,7 +228,8 @@ impl Source {
             None => producers.visit_log_start(replay_from),
         }
         let epochs = self.range.begin_epochs();
-        Ok(Box::new(Scan { position: replay_from.min(from), epochs, aborts, producers, replay_from, base: from }))
+        let position = replay_from.min(from);
+        Ok(Box::new(Scan { position, epochs, aborts, producers, replay_from, state_source, base: from }))
     }
 
     fn continue_scan(&self, mut scan: Box<Scan>) -> Result<Box<Scan>, ExportError> {

@@ -5,7 +5,8 @@
 //! ```
 //!
 //! The reset is that of `roles/truncation.rs`. A log in the middle state neither leads nor opens a stream, and writes
-//! no producer snapshot. The restore writes that snapshot last, so a crash at any point leads to another restore.
+//! no producer snapshot. The restore writes that snapshot last, so a crash at any point leads to another restore. A
+//! log that has kept its records but has lost its snapshots is in the same state, and needs only the restore.
 //!
 //! A replica that is elected before its log is ready behaves as if the partition had no leader. It keeps the leadership
 //! aside, and any other role replaces that. `restart_rules.rs` decides, and `broker/restarts.rs` performs the steps.
@@ -20,11 +21,10 @@ use tracing::error;
 use super::restart_rules::{self, LocalLog, RestartStep};
 use super::start_state::StartState;
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::log::ProducerVisitor;
 use crate::metadata::remote::RemoteLog;
 use crate::partition::effects::{PartitionEffect, PostUnlock};
 use crate::partition::state::{Partition, PartitionInner, Role};
-use crate::partition::{PartitionError, ProducerLoader, TargetRole};
+use crate::partition::{PartitionError, TargetRole};
 use crate::replication_rules::effect::OpenRequest;
 
 /// The next step of a restart, and the metadata from which it was derived.
@@ -58,7 +58,9 @@ impl Partition {
         // This lock keeps the log from being reset, moved or closed.
         let _flush_guard = self.lock_flush();
         let is_due = |state: &PartitionInner| {
-            matches!(state.role, Role::Following(_)) && state.log.log_end() == start.at && state.lacks_start_state()
+            matches!(state.role, Role::Following(_))
+                && state.log.replay_start() == start.at
+                && state.lacks_start_state()
         };
         let snapshot = {
             let mut state = self.lock();
@@ -72,24 +74,22 @@ impl Partition {
         self.flush_exclusively(report_failure)?;
         let written = snapshot.write(&start.producers);
 
-        let mut loader = ProducerLoader::new(self.context.moment());
-        loader.visit_snapshot(start.at, start.producers.clone());
+        let moment = self.context.moment();
         self.with_state(|state, effects| {
-            if let Err(error) = written {
-                if !error.is_retriable() {
-                    state.log.fail(&error);
-                }
-                return Err(error.into());
-            }
-            state.log.finish_restore(&snapshot);
+            let mut restored = written.and_then(|()| state.log.finish_restore(&snapshot));
 
             // If the start has passed this offset in the meantime, the replica may have gone on without the state.
-            if is_due(state) {
-                state.producers = loader.producers;
+            if restored.is_ok() && is_due(state) {
+                restored = state.rebuild_producers(moment);
                 state.recount_producers();
                 state.mark_used(self, effects); // schedules maintenance, which expires idle producers
             }
-            Ok(())
+            if let Err(error) = &restored
+                && !error.is_retriable()
+            {
+                state.log.fail(error);
+            }
+            restored.map_err(PartitionError::from)
         })
     }
 
@@ -114,16 +114,16 @@ impl PartitionInner {
         !self.log.has_unsynced_truncation() && self.plan_restart().is_some_and(is_due)
     }
 
-    /// Returns whether the log is empty, and needs the producer state from the store.
+    /// Returns whether the log needs the producer state from the store.
     pub(in crate::partition) fn lacks_start_state(&self) -> bool {
         self.meets_rule(restart_rules::lacks_state)
     }
 
-    /// Returns whether a snapshot would hide that the log has no producer state. This does not depend on the remote
-    /// log, because this replica's metadata may not have the latest upload yet.
+    /// Returns whether a snapshot would hide that the producer state lacks visible records. This does not depend on the
+    /// remote end, because this replica's metadata may not have the latest upload yet.
     pub(in crate::partition) fn awaits_start_snapshot(&self) -> bool {
-        let end = self.log.log_end();
-        self.is_tiered() && self.log.log_start() == end && !self.producers.includes_records_before(end)
+        let start = self.remote.map_or(Offset(0), |remote| remote.start);
+        self.is_tiered() && start < self.log.producers_known_from()
     }
 
     /// Adds to a follower's request what its leader must know about the remote log.
@@ -160,7 +160,7 @@ impl PartitionInner {
         } else {
             // Without a leader, there is no stream to prepare for. The next leader's first request starts this again.
             let has_leader = matches!(self.role, Role::Following(_)) && self.leader_hint.is_some();
-            (has_leader && restart_rules::lacks_state(log, remote)).then_some(RestartStep::Restore(log.end))?
+            (has_leader && restart_rules::lacks_state(log, remote)).then_some(RestartStep::Restore(log.replay_start))?
         };
         let needs_store = remote.has_records() && self.settings.tiering.is_enabled;
         Some(RestartWork { step, remote, needs_store, leader_epoch })
@@ -183,14 +183,14 @@ impl PartitionInner {
     }
 
     fn local_log(&self, remote: RemoteLog) -> LocalLog {
-        let end = self.log.log_end();
         LocalLog {
             start: self.log.log_start(),
-            end,
+            end: self.log.log_end(),
+            replay_start: self.log.replay_start(),
             epoch_at_remote_end: remote.segments.and_then(|segments| self.log.epoch_at(segments.end.plus(-1))),
             // Switching tiering off gives up the remote records. That needs a leader, even if the store is lost.
             // The controller keeps tiering off until the records are gone.
-            knows_producers: self.producers.includes_records_before(end) || !self.settings.tiering.is_enabled,
+            knows_producers: self.log.producers_known_from() <= remote.start || !self.settings.tiering.is_enabled,
             has_open_transaction: self.producers.has_open_transaction(),
         }
     }

@@ -12,9 +12,11 @@ use crate::metadata::remote::RemoteLog;
 pub(super) struct LocalLog {
     pub start: Offset,
     pub end: Offset,
+    /// The offset from which the log has every batch. It can be below `start`.
+    pub replay_start: Offset,
     /// The leader epoch that this log has at the last offset of the remote segments.
     pub epoch_at_remote_end: Option<LeaderEpoch>,
-    /// Whether the producer state includes the records before `end`, or need not include them.
+    /// Whether the producer state includes all visible records before `end`, or need not include them.
     pub knows_producers: bool,
     pub has_open_transaction: bool,
 }
@@ -26,7 +28,7 @@ pub(crate) enum RestartStep {
     Adopt,
     /// Empty the log and restart it at this offset, without any producer state.
     Reset(Offset),
-    /// Give the empty log at this offset the producer state and the leader epoch from the store.
+    /// Give the log the producer state at this offset from the store, and also the leader epoch if it is empty.
     Restore(Offset),
 }
 
@@ -52,7 +54,7 @@ pub(super) fn plan_leading(log: LocalLog, remote: RemoteLog) -> Option<RestartSt
         return Some(RestartStep::Reset(Offset(0)));
     }
 
-    lacks_state(log, remote).then_some(RestartStep::Restore(log.end))
+    lacks_state(log, remote).then_some(RestartStep::Restore(log.replay_start))
 }
 
 /// Returns whether the log has another record than the store at the last remote offset.
@@ -65,10 +67,10 @@ pub(super) fn has_diverged(log: LocalLog, remote: RemoteLog) -> bool {
     has_last_offset && log.epoch_at_remote_end.is_some_and(|epoch| epoch != segments.last_epoch)
 }
 
-/// Returns whether the log is empty, and lacks the producer state of the visible records before it. A reset leaves such
-/// a log, and so does a power loss that takes all of a log's records.
+/// Returns whether the log lacks the producer state of the visible records before it. A reset leaves such a log, and so
+/// does the loss of all of its snapshots.
 pub(super) fn lacks_state(log: LocalLog, remote: RemoteLog) -> bool {
-    log.start == log.end && !log.knows_producers && follows_remote_record(log.end, remote)
+    !log.knows_producers && follows_remote_record(log.replay_start, remote)
 }
 
 /// Returns whether a follower may keep its log only if its leader can compare the last record.
@@ -110,6 +112,7 @@ mod tests {
         LocalLog {
             start: Offset(start),
             end: Offset(end),
+            replay_start: Offset(start),
             epoch_at_remote_end: (start < 100).then_some(LeaderEpoch(epoch)),
             knows_producers: true,
             has_open_transaction: false,
@@ -127,6 +130,7 @@ mod tests {
     #[test]
     fn a_replica_leads_only_with_a_log_that_continues_the_remote_log() {
         let only_start = RemoteLog { start: Offset(50), ..RemoteLog::default() };
+        let without_snapshot = LocalLog { knows_producers: false, ..log(60, 120, 3) };
         for (case, log, remote, expected) in [
             ("complete", log(0, 120, 3), remote(0), None),
             ("ends with the remote log", log(40, 100, 3), remote(0), None),
@@ -139,6 +143,7 @@ mod tests {
             ("as long but diverged", log(0, 100, 4), remote(0), Some(Reset(Offset(0)))),
             ("lost marker", in_transaction(log(100, 100, 3)), remote(0), Some(Reset(Offset(0)))),
             ("reset", reset_at(100), remote(0), Some(Restore(Offset(100)))),
+            ("no snapshot", without_snapshot, remote(0), Some(Restore(Offset(60)))),
             ("below a start without segments", log(0, 20, 3), only_start, Some(Reset(Offset(50)))),
             ("below a start beyond the segments", log(0, 120, 3), remote(130), Some(Reset(Offset(130)))),
             ("nothing visible before it", reset_at(100), remote(100), None),
@@ -149,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn only_an_empty_log_after_visible_records_needs_the_state_from_the_store() {
+    fn only_a_log_after_visible_records_needs_the_state_from_the_store() {
         for (offset, expected) in [(0, false), (20, false), (21, true), (100, true), (101, false)] {
             assert_eq!(lacks_state(reset_at(offset), remote(20)), expected, "offset {offset}");
         }
