@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
+use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -68,6 +69,63 @@ async fn a_key_cannot_leave_the_directory() {
     }
     assert_eq!(store.list("../", 9).await.unwrap_err().kind(), ErrorKind::InvalidInput);
     assert_eq!(store.list_directories("../", 9).await.unwrap_err().kind(), ErrorKind::InvalidInput);
+}
+
+#[tokio::test]
+async fn no_link_below_the_root_is_followed() {
+    let mount = TempDir::new().unwrap();
+    let [root, outside] = ["store", "outside"].map(|name| mount.path().join(name));
+    let secret = outside.join("secret");
+    fs::create_dir_all(root.join("a")).unwrap();
+    fs::create_dir_all(outside.join("empty")).unwrap();
+    fs::write(&secret, "secret").unwrap();
+    symlink(&outside, root.join("a/directory")).unwrap();
+    symlink(&secret, root.join("a/file")).unwrap();
+    let store = open_directory(&root);
+
+    // What is behind a link must not look missing either, because it may be the cluster's own data.
+    let errors = [
+        store.get("a/file", 0..9).await.unwrap_err(),
+        store.get("a/directory/secret", 0..9).await.unwrap_err(),
+        store.put("a/directory/secret", Bytes::new()).await.unwrap_err(),
+        store.put("a/directory/new/object", Bytes::new()).await.unwrap_err(),
+        store.list("a/directory/", 9).await.unwrap_err(),
+        store.list_directories("a/directory/", 9).await.unwrap_err(),
+        store.delete(&["a/directory/secret".to_owned()]).await.unwrap_err(),
+        store.delete(&["a/directory/empty/missing".to_owned()]).await.unwrap_err(),
+    ];
+    for error in errors {
+        assert_eq!(error.kind(), ErrorKind::Other);
+        assert!(error.to_string().contains("is a symbolic link"), "{error}");
+    }
+
+    // A link itself is listed, replaced and deleted like an object.
+    let keys: Vec<String> = store.list("", 9).await.unwrap().into_iter().map(|object| object.key).collect();
+    assert_eq!(keys, ["a/directory", "a/file"]);
+    assert!(store.list_directories("a/", 9).await.unwrap().is_empty());
+    store.put("a/file", Bytes::from_static(b"x")).await.unwrap();
+    store.delete(&keys).await.unwrap();
+
+    assert_eq!(fs::read_dir(&root).unwrap().count(), 0);
+    assert_eq!(fs::read_dir(&outside).unwrap().count(), 2);
+    assert_eq!(fs::read_to_string(&secret).unwrap(), "secret");
+}
+
+#[tokio::test]
+async fn the_root_may_be_a_link() {
+    let mount = TempDir::new().unwrap();
+    let [root, link] = ["store", "link"].map(|name| mount.path().join(name));
+    fs::create_dir(&root).unwrap();
+    symlink(&root, &link).unwrap();
+    check_behaviour(&*open_directory(&link)).await;
+}
+
+#[tokio::test]
+async fn a_listing_does_not_descend_without_limit() {
+    let root = TempDir::new().unwrap();
+    fs::create_dir_all(root.path().join("a/".repeat(40))).unwrap();
+    let error = open_directory(root.path()).list("", 9).await.unwrap_err();
+    assert!(error.to_string().contains("nested too deeply"), "{error}");
 }
 
 #[tokio::test]
