@@ -6,21 +6,24 @@
 //!    blocks no reactor, and holds a limited number of threads.
 //! 3. An object is written to a hidden file in the root, synced, and then renamed.
 //! 4. As in S3, a directory disappears with its last object.
+//! 5. No symbolic link below the root is followed, because write access to the store would otherwise give access to the
+//!    broker's other files. Each name is opened relative to its open directory, so a link cannot appear between a check
+//!    and a use. A path through a link is an error, and never looks like a missing object.
 //!
 //! The `object_store` crate has such a store too. It is not used, because it recreates a missing root, and leaves files
 //! out of a listing when their metadata cannot be read.
 
-use std::fs::{self, File, Metadata};
+use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rustix::fs::OFlags;
+use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, mkdirat, openat, renameat, statat, unlinkat};
+use rustix::io::Errno;
 use tokio::sync::Semaphore;
 
 use crate::base::executor::{BoxFuture, Executor};
@@ -34,6 +37,9 @@ const MAX_PARTIAL_AGE: Duration = Duration::from_secs(3600);
 
 /// How often a write creates its directories, which a concurrent deletion can remove again while they are empty.
 const MAX_RENAME_ATTEMPTS: usize = 5;
+
+/// How many directories deep a listing goes. Each level holds a stack frame and open files, and objects need only four.
+const MAX_DEPTH: usize = 16;
 
 pub(super) struct DirectoryStore {
     root: PathBuf,
@@ -81,13 +87,15 @@ impl ObjectStore for DirectoryStore {
     }
 
     fn get<'a>(&'a self, key: &'a str, range: Range<u64>) -> BoxFuture<'a, io::Result<Bytes>> {
-        Box::pin(self.run(key, move |root, key| read_object(&root.join(key), range)))
+        Box::pin(self.run(key, move |root, key| read_object(root, key, range)))
     }
 
     fn list<'a>(&'a self, prefix: &'a str, limit: usize) -> BoxFuture<'a, io::Result<Vec<ObjectInfo>>> {
         Box::pin(self.run(prefix, move |root, prefix| {
             let mut objects = Vec::new();
-            collect_objects(root, prefix, limit, &mut objects)?;
+            if let Some(directory) = unless_missing(open_parent(root, prefix))? {
+                collect_objects(&directory, prefix, limit, &mut objects)?;
+            }
             Ok(objects)
         }))
     }
@@ -95,9 +103,11 @@ impl ObjectStore for DirectoryStore {
     fn list_directories<'a>(&'a self, prefix: &'a str, limit: usize) -> BoxFuture<'a, io::Result<Vec<String>>> {
         Box::pin(self.run(prefix, move |root, prefix| {
             let mut names = Vec::new();
-            visit_entries(&root.join(prefix), &mut |name, metadata| {
-                if metadata.is_dir() { push_listed(&mut names, name, limit) } else { Ok(()) }
-            })?;
+            if let Some(directory) = unless_missing(open_parent(root, prefix))? {
+                visit_entries(&directory, &mut |name, status| {
+                    if is_directory(status) { push_listed(&mut names, name, limit) } else { Ok(()) }
+                })?;
+            }
             Ok(names)
         }))
     }
@@ -125,41 +135,90 @@ fn write_object(root: &Path, key: &str, data: &[u8]) -> io::Result<()> {
     let written = file.write_all(data).and_then(|()| file.sync_all());
     drop(file);
 
-    let directories = directories_of(root, key);
-    if let Err(error) = written.and_then(|()| move_into_place(&partial, &directories, &root.join(key))) {
+    let directories = written.and_then(|()| move_into_place(&partial, root, key)).inspect_err(|_| {
         let _ = fs::remove_file(&partial); // a later process removes it otherwise
-        return Err(error);
-    }
+    })?;
 
     // Even a directory that already existed may have been created by a concurrent write that has not synced it yet.
-    for directory in directories.iter().rev() {
-        sync_directory(directory)?;
+    directories.iter().rev().try_for_each(sync_directory)
+}
+
+/// Returns the names of the directories in a key or a prefix, outermost first, and the name that follows them.
+fn split_key(key: &str) -> (Vec<&str>, &str) {
+    match key.rsplit_once('/') {
+        Some((directories, name)) => (directories.split('/').collect(), name),
+        None => (Vec::new(), key),
     }
-    sync_directory(root)
 }
 
-/// Returns the directories between the root and an object, outermost first.
-fn directories_of(root: &Path, key: &str) -> Vec<PathBuf> {
-    key.match_indices('/').map(|(end, _)| root.join(&key[..end])).collect()
+/// Opens the root, and then each directory of a key or a prefix with `open`. Returns all of them, outermost first.
+fn open_directories(root: &Path, key: &str, open: fn(&File, &str) -> io::Result<File>) -> io::Result<Vec<File>> {
+    let root = openat(CWD, root, OFlags::DIRECTORY | OFlags::CLOEXEC, Mode::empty()).map_err(io::Error::other)?;
+    let mut directories = vec![File::from(root)];
+    let (names, _) = split_key(key);
+    for (depth, name) in names.into_iter().enumerate() {
+        let directory = open(&directories[depth], name)?;
+        directories.push(directory);
+    }
+    Ok(directories)
 }
 
-fn move_into_place(partial: &Path, directories: &[PathBuf], target: &Path) -> io::Result<()> {
+/// Opens the directory that holds a key, or that a prefix names.
+fn open_parent(root: &Path, key: &str) -> io::Result<File> {
+    let mut directories = open_directories(root, key, open_directory)?;
+    Ok(directories.pop().expect("the directories should include the root"))
+}
+
+fn open_directory(parent: &File, name: &str) -> io::Result<File> {
+    open_entry(parent, name, OFlags::DIRECTORY)
+}
+
+fn create_directory(parent: &File, name: &str) -> io::Result<File> {
+    match mkdirat(parent, name, Mode::RWXU | Mode::RWXG | Mode::RWXO) {
+        Ok(()) | Err(Errno::EXIST) => open_directory(parent, name),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Opens an entry of a directory for reading, unless it is a symbolic link.
+fn open_entry(parent: &File, name: &str, flags: OFlags) -> io::Result<File> {
+    let is_link = || {
+        let status = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW);
+        status.is_ok_and(|status| FileType::from_raw_mode(status.st_mode) == FileType::Symlink)
+    };
+    match openat(parent, name, flags | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()) {
+        Ok(descriptor) => Ok(File::from(descriptor)),
+        // If a directory was requested, Linux reports a link like any other file.
+        Err(Errno::LOOP | Errno::NOTDIR) if is_link() => {
+            Err(io::Error::other(format!("{name} is a symbolic link, which a store must not contain")))
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Renames a partial file to `key`, and returns the root and the directories of the key.
+fn move_into_place(partial: &Path, root: &Path, key: &str) -> io::Result<Vec<File>> {
+    let (names, name) = split_key(key);
+    let try_move = || -> io::Result<Vec<File>> {
+        let directories = open_directories(root, key, create_directory)?;
+        renameat(CWD, partial, &directories[names.len()], name)?;
+        Ok(directories)
+    };
+
+    // NFS reports an open directory that another broker has removed as stale.
+    let is_removed =
+        |error: &io::Error| matches!(error.kind(), ErrorKind::NotFound | ErrorKind::StaleNetworkFileHandle);
     let mut attempt = 1;
     loop {
-        // `create_dir_all` would also create the root.
-        let created = directories.iter().try_for_each(|directory| match fs::create_dir(directory) {
-            Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-            result => result,
-        });
-        match created.and_then(|()| fs::rename(partial, target)) {
-            Err(error) if error.kind() == ErrorKind::NotFound && attempt < MAX_RENAME_ATTEMPTS => attempt += 1,
+        match try_move() {
+            Err(error) if is_removed(&error) && attempt < MAX_RENAME_ATTEMPTS => attempt += 1,
             result => return result,
         }
     }
 }
 
-fn sync_directory(directory: &Path) -> io::Result<()> {
-    match File::open(directory)?.sync_all() {
+fn sync_directory(directory: &File) -> io::Result<()> {
+    match directory.sync_all() {
         // Some network file systems cannot sync a directory, because their server does so before it responds.
         Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
         result => result,
@@ -179,10 +238,11 @@ fn remove_old_partial_files(root: &Path) {
     }
 }
 
-fn read_object(path: &Path, range: Range<u64>) -> io::Result<Bytes> {
+fn read_object(root: &Path, key: &str, range: Range<u64>) -> io::Result<Bytes> {
     // Opening a FIFO would otherwise keep its permit for ever, even after the object has been put back, and a few
     // retries would take all permits. The flag has no effect on the reads of a regular file.
-    let opened = File::options().read(true).custom_flags(OFlags::NONBLOCK.bits() as i32).open(path);
+    let (_, name) = split_key(key);
+    let opened = open_parent(root, key).and_then(|parent| open_entry(&parent, name, OFlags::NONBLOCK));
     let mut file = unless_missing(opened)?.ok_or(ErrorKind::NotFound)?;
     let metadata = file.metadata()?;
     if !metadata.is_file() {
@@ -197,36 +257,49 @@ fn read_object(path: &Path, range: Range<u64>) -> io::Result<Bytes> {
     Ok(data.into())
 }
 
-fn collect_objects(root: &Path, prefix: &str, limit: usize, objects: &mut Vec<ObjectInfo>) -> io::Result<()> {
-    visit_entries(&root.join(prefix), &mut |name, metadata| {
-        if metadata.is_dir() {
-            collect_objects(root, &format!("{prefix}{name}/"), limit, objects)
-        } else {
-            push_listed(objects, ObjectInfo { key: format!("{prefix}{name}"), size: metadata.len() }, limit)
+fn collect_objects(directory: &File, prefix: &str, limit: usize, objects: &mut Vec<ObjectInfo>) -> io::Result<()> {
+    if prefix.matches('/').count() > MAX_DEPTH {
+        return Err(io::Error::other(format!("the directory {prefix} is nested too deeply")));
+    }
+    visit_entries(directory, &mut |name, status| {
+        if !is_directory(status) {
+            let object = ObjectInfo { key: format!("{prefix}{name}"), size: status.st_size as u64 };
+            return push_listed(objects, object, limit);
+        }
+        match unless_missing(open_directory(directory, &name))? {
+            Some(inner) => collect_objects(&inner, &format!("{prefix}{name}/"), limit, objects),
+            None => Ok(()),
         }
     })
 }
 
-/// Calls `visit` for each entry of a directory, which need not exist.
-fn visit_entries(directory: &Path, visit: &mut dyn FnMut(String, Metadata) -> io::Result<()>) -> io::Result<()> {
-    for entry in unless_missing(fs::read_dir(directory))?.into_iter().flatten() {
+/// Calls `visit` for each entry of a directory. The status of a link is that of the link itself.
+fn visit_entries(directory: &File, visit: &mut dyn FnMut(String, &Stat) -> io::Result<()>) -> io::Result<()> {
+    for entry in Dir::new(directory.try_clone()?)? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        // These are partial files, or belong to the file system, like `.snapshot` and the `.nfs` files.
+        // These are partial files, or belong to the file system, like `..`, `.snapshot` and the `.nfs` files.
         if name.starts_with('.') || name == "lost+found" {
             continue;
         }
-        if let Some(metadata) = unless_missing(fs::metadata(entry.path()))? {
-            visit(name, metadata)?;
+        let status = statat(directory, entry.file_name(), AtFlags::SYMLINK_NOFOLLOW);
+        if let Some(status) = unless_missing(status.map_err(io::Error::from))? {
+            visit(name, &status)?;
         }
     }
     Ok(())
 }
 
+fn is_directory(status: &Stat) -> bool {
+    FileType::from_raw_mode(status.st_mode) == FileType::Directory
+}
+
 fn delete_object(root: &Path, key: &str) -> io::Result<()> {
-    unless_missing(fs::remove_file(root.join(key)))?;
-    for directory in directories_of(root, key).into_iter().rev() {
-        if fs::remove_dir(directory).is_err() {
+    let Some(directories) = unless_missing(open_directories(root, key, open_directory))? else { return Ok(()) };
+    let (names, name) = split_key(key);
+    unless_missing(unlinkat(&directories[names.len()], name, AtFlags::empty()).map_err(io::Error::from))?;
+    for (parent, name) in directories.iter().zip(names).rev() {
+        if unlinkat(parent, name, AtFlags::REMOVEDIR).is_err() {
             break; // it still has entries
         }
     }
