@@ -134,6 +134,26 @@ fn every_reader_gets_the_records_that_only_the_store_has() {
     wait_for_problems(&cluster, "--data", &[]);
 }
 
+#[test]
+fn the_size_of_a_mirrored_topic_includes_its_remote_records() {
+    let store = Store::new();
+    let source = Cluster::start(1, &SETTINGS);
+    create_topic(&source.client(), JOBS, (1, 1), &[]);
+    let mut topic = Topic::new(&source, JOBS);
+    topic.append(2);
+    let bytes: usize = topic.batches.iter().map(|batch| batch.len()).sum();
+
+    let target = store.start_node(&[]);
+    run(&target, 1, &format!("mirror create old --from {} --topics {JOBS}", source.bootstrap()));
+    run(&target, 1, &format!("mirror status old --wait --timeout {}", TIMEOUT.as_secs()));
+    run(&target, 1, "config set --topic jobs remote.storage.enable=true local.retention.ms=1 dohle.remote.roll.ms=100");
+
+    let describe = || json_at(target.admin(1), "topic describe jobs")["partitions"][0].clone();
+    poll_until("no record is left on the disk", describe, |partition| partition["size_bytes"] == 0);
+    let read_status = || json_at(target.admin(1), "mirror status old");
+    poll_until("the status has the whole size", read_status, |status| status["size_bytes"] == bytes);
+}
+
 mod java {
     use super::*;
     use crate::clients::tools::{dump_log, run_tool};
