@@ -216,7 +216,7 @@ fn format_survey(survey: &MirrorSurvey, is_dry_run: bool) -> String {
     let format_size = |bytes: Option<u64>| bytes.map_or_else(|| "?".to_owned(), |bytes| format_bytes(bytes as f64));
     let mut text = String::new();
     if is_dry_run && !survey.topics.is_empty() {
-        let mut topics = TextTable::new(["TOPIC", "PARTITIONS", "RECORDS", "SIZE"]);
+        let mut topics = TextTable::new(["TOPIC", "PARTITIONS", "RECORDS", "LOCAL-SIZE"]);
         for topic in &survey.topics {
             let size = format_size(topic.size_bytes);
             topics.push([printable(&topic.name), topic.partitions.to_string(), topic.records.to_string(), size]);
@@ -245,7 +245,7 @@ fn format_survey(survey: &MirrorSurvey, is_dry_run: bool) -> String {
     );
     let needed = survey.size_bytes.map(|bytes| bytes.saturating_mul(survey.replication_factor.into()));
     text += &format!(
-        "the topics have {}, need {} with {}, and the disks have {} free\n",
+        "the topics have {} on the source's disks, need {} with {}, and the disks here have {} free\n",
         format_size(survey.size_bytes),
         format_size(needed),
         count_of(survey.replication_factor.into(), "replica"),
@@ -289,14 +289,14 @@ mod tests {
             ..MirrorSurvey::default()
         };
         let expected = "\
-TOPIC   PARTITIONS  RECORDS  SIZE
+TOPIC   PARTITIONS  RECORDS  LOCAL-SIZE
 orders  2           7        2.0KiB
 
 NOT-COPIED  REASON
 topic a     in use
 
 would create mirror old of cluster abc, with 1 topic, 0 groups and 0 ACLs
-the topics have 2.0KiB, need 6.0KiB with 3 replicas, and the disks have 4.0KiB free
+the topics have 2.0KiB on the source's disks, need 6.0KiB with 3 replicas, and the disks here have 4.0KiB free
 ";
         assert_eq!(format_survey(&survey, true), expected);
         let warnings = ["topic a is not copied: in use", "the copy does not fit the disks of this cluster"];

@@ -189,7 +189,7 @@ fn describe_progress(StatusView { status, remaining_ms }: &StatusView) -> Option
     let share = status.copied_records as f64 / (status.copied_records as f64 + lag as f64);
     let mut text = format!("{}% of the records, {}", (share * 100.0).floor(), format_bytes(status.size_bytes as f64));
     if let Some(bytes) = status.source_size_bytes {
-        text += &format!(" of {}", format_bytes(bytes as f64));
+        text += &format!(" here and {} on the source's disks", format_bytes(bytes as f64));
     }
     if let Some(remaining_ms) = remaining_ms {
         text += &format!(", about {} left", format_period(*remaining_ms));
@@ -418,7 +418,7 @@ mod tests {
 mirror         old
 state          copying
 lag            300 records, 4.0s
-progress       25% of the records, 1.0KiB of 4.0KiB, about 12.0s left
+progress       25% of the records, 1.0KiB here and 4.0KiB on the source's disks, about 12.0s left
 group offsets  0 groups, 0.9s old; held back: orders-0
 
 TOPIC   PHASE    PARTITIONS  LAG  LAG-TIME

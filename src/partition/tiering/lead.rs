@@ -10,7 +10,7 @@ use super::plan::{MetadataChange, Obstacle, Plan, Situation, Transfer};
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
 use crate::base::time::Millis;
 use crate::log::SegmentExtent;
-use crate::metadata::remote::RemoteStore;
+use crate::metadata::remote::{RemoteLog, RemoteStore};
 use crate::partition::effects::{PartitionEffect, PostUnlock};
 use crate::partition::state::{Partition, PartitionInner, Role};
 use crate::partition::{Moment, PartitionError};
@@ -39,6 +39,15 @@ impl Partition {
             }
             state.request_maintenance(self, effects);
         });
+    }
+
+    /// Returns the size of the records on the disk and in the store. A byte that is in both places counts once, which
+    /// takes an estimate if the remote end is inside a local segment.
+    pub fn total_size(&self) -> u64 {
+        let state = self.lock();
+        let Some(remote) = state.remote.filter(RemoteLog::has_records) else { return state.log.size() };
+        let local_only: u64 = state.log.extents().map(|segment| estimate_bytes_from(&segment, remote.end())).sum();
+        remote.bytes() + local_only
     }
 
     /// Returns how far the uploads are behind. Only a leader with `remote.storage.enable=true` has any to report.

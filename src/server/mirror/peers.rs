@@ -40,6 +40,7 @@ pub struct PartitionCopy {
     /// The time since the copy was last known to be complete. It keeps growing while the source cannot be reached. A
     /// promoted partition has none.
     pub lag_ms: Option<u64>,
+    /// The size of the records, including those that only the remote store has.
     pub size_bytes: u64,
     /// The current failure, if it may pass. A stop is in the metadata instead.
     pub error: Option<String>,

@@ -123,7 +123,7 @@ impl MirrorService {
             skipped_to,
             source_end,
             lag_ms,
-            size_bytes: partition.size(),
+            size_bytes: partition.total_size(),
             error,
         })
     }

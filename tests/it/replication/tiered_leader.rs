@@ -147,6 +147,18 @@ fn a_leader_rolls_an_old_segment_unless_an_earlier_one_still_waits() {
 }
 
 #[test]
+fn the_total_size_counts_an_uploaded_record_once() {
+    let replica = Replica::new(HOUR_MS);
+    let local = replica.partition.size();
+    assert_eq!(replica.partition.total_size(), local);
+
+    let mut log = uploaded_to(7);
+    log.segments.as_mut().unwrap().bytes = 5_000;
+    replica.record(log);
+    assert_eq!(replica.partition.total_size(), 5_000 + local / 10 * 3);
+}
+
+#[test]
 fn a_new_leader_does_not_wait_again_to_roll_old_records() {
     let replica = Replica::new(HOUR_MS);
     replica.partition.apply_role(&sole_leader(2)).unwrap();

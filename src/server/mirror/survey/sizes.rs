@@ -28,7 +28,8 @@ const MAX_MEASURED_PARTITIONS: usize = 500_000;
 pub(crate) struct TopicSize {
     /// The sum of the partitions' ranges of offsets, which include gaps and markers.
     pub records: u64,
-    /// The size of each partition's largest replica. It is `None` unless all are known.
+    /// The size of each partition's largest replica. It is `None` unless all are known. No request of Kafka's protocol
+    /// returns the size of the records in tiered storage, so they are not included.
     pub bytes: Option<u64>,
 }
 

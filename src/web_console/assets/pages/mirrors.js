@@ -93,7 +93,7 @@ function MirrorDetails({ status }) {
         ['Lag', formatCount(status.lagRecords)],
         ['Lag in time', formatDuration(status.lagMs)],
         ['Copied', formatBytes(status.sizeBytes)],
-        ['At the source', formatBytes(status.sourceSizeBytes)],
+        ["On the source's disks", formatBytes(status.sourceSizeBytes)],
         ['Age of group offsets', formatDuration(status.offsetsAgeMs)],
       ]} />`
     }
