@@ -97,6 +97,12 @@ impl FetchResult {
         }
     }
 
+    /// Returns whether a reader that has got no records need not read again until its watch is woken. The cache of
+    /// remote records wakes only a limited number of readers, so one that needs the store cannot rely on that.
+    pub(crate) fn can_rely_on_watch(&self) -> bool {
+        self.spec.offset >= self.readable_end(self.spec.isolation) && self.remote.is_none()
+    }
+
     /// Returns whether a disk lookup is pending, in which case a worker must call `complete`.
     pub(crate) fn is_incomplete(&self) -> bool {
         matches!(self.records, ReadLocation::Cold(_)) || !self.search.is_empty() || self.is_postponed

@@ -125,6 +125,24 @@ async fn a_consumer_that_has_diverged_in_a_remote_epoch_gets_no_local_records() 
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_reader_at_the_end_stays_due_for_as_long_as_it_needs_the_segment_list() {
+    let partition = Box::pin(start_leader(&MemoryStore::default())).await;
+    for (offset, epoch, expected) in [(6, 3, true), (6, 1, false), (2, 2, false)] {
+        let spec = FetchSpec {
+            offset: Offset(offset),
+            max_bytes: 1 << 20,
+            at_least_one: true,
+            leader_epoch: None,
+            last_fetched_epoch: Some(LeaderEpoch(epoch)),
+            isolation: Isolation::ReadCommitted,
+        };
+        let fetched = partition.fetch(&spec, None).unwrap();
+        assert_eq!((fetched.records.size(), fetched.diverging), (0, None));
+        assert_eq!(fetched.can_rely_on_watch(), expected, "offset {offset} after epoch {epoch}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_outage_is_a_storage_error_only_for_those_who_need_the_store() {
     let store = MemoryStore::default();
     let partition = Box::pin(start_leader(&store)).await;

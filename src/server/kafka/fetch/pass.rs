@@ -126,10 +126,7 @@ impl FetchSession {
             if watch && let Some(fetched) = entry.unchanged(&outcome, params.isolation) {
                 // If its records did not fit in the response, it stays due and comes first in the next one.
                 entry.was_served = false;
-                let has_more = entry.request.offset < fetched.readable_end(params.isolation);
-
-                // The cache of remote records wakes only a limited number of readers, so a session must not rely on it.
-                entry.is_due = has_more || fetched.remote.is_some();
+                entry.is_due = !fetched.can_rely_on_watch();
                 return entry.is_due;
             }
             if needs_worker && let Ok(fetched) = &mut outcome {

@@ -3,13 +3,14 @@
 use std::collections::BTreeSet;
 
 use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use rdkafka::producer::{BaseRecord, Producer};
 use serde_json::Value;
 
 use super::store::Store;
 use super::topic::{
     BATCH_INTERVAL_MS, EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, JOBS, LATEST_TIERED, MAX_TIMESTAMP,
-    SEGMENT_SETTINGS, TIERED, Topic, assert_consumes,
+    SEGMENT_SETTINGS, TIERED, Topic, assert_consumes, decode_offsets,
 };
 use super::{SETTINGS, wait_for_problems};
 use crate::clients::create_topic;
@@ -132,6 +133,27 @@ fn every_reader_gets_the_records_that_only_the_store_has() {
     check_transactions(&cluster);
     check_mirror(&cluster, &topic);
     wait_for_problems(&cluster, "--data", &[]);
+}
+
+#[test]
+fn a_waiting_fetch_session_is_woken_when_its_remote_block_has_loaded() {
+    let store = Store::new();
+    let cluster = store.start_node(&[]);
+    let topic = Topic::create_tiered(&cluster, 2);
+    let (mut wire, topic_id) = topic.connect_to_leader().unwrap();
+    let fetch_from = |fetch_offset: i64| {
+        let partitions = vec![FetchPartition { fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() }];
+        let topics = vec![FetchTopic { topic_id, partitions, ..Default::default() }];
+        FetchRequest { session_epoch: 0, min_bytes: 1, max_bytes: 1 << 20, topics, ..Default::default() }
+    };
+    let session_id = wire.call(17, &fetch_from(topic.end())).session_id;
+    assert_ne!(session_id, 0, "the session should be cached");
+
+    // Nothing has read the remote records yet. Without a wake-up, the socket would time out before this fetch does.
+    let request = FetchRequest { session_id, session_epoch: 1, max_wait_ms: i32::MAX, ..fetch_from(0) };
+    let fetched = wire.call(17, &request).responses[0].partitions.remove(0);
+    assert_eq!(fetched.error_code, ErrorCode::None);
+    assert_eq!(decode_offsets(fetched.records.unwrap().bytes().clone()), Vec::from_iter(0..topic.tail()));
 }
 
 #[test]
