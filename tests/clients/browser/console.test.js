@@ -2,12 +2,13 @@
 //
 //   browser.sh console.test.js BINARY
 //
-// The tests share three clusters and run in order, because clusters and JVMs are slow to start. If CONSOLE_SCREENSHOTS
+// The tests share a few clusters and run in order, because clusters and JVMs are slow to start. If CONSOLE_SCREENSHOTS
 // names a directory, each view that is checked for accessibility is also saved there, in both themes.
 
 const assert = require('node:assert/strict');
 const { spawn } = require('node:child_process');
 const fs = require('node:fs');
+const os = require('node:os');
 const path = require('node:path');
 const { after, before, describe, it } = require('node:test');
 const axe = require('axe-core');
@@ -881,6 +882,68 @@ describe('an open node with a schema registry', () => {
       { time: 83_000, records: 11, underReplicated: 2, latencyMs: 1 },
       { time: 93_000, records: 21, underReplicated: 2, latencyMs: 10 },
     ]);
+  });
+});
+
+describe('an open node with a remote store', () => {
+  const open = (route) => openTab(`${cluster.nodes.get(1).url}#/${route}`);
+  const readStats = (...labels) => Promise.all(labels.map(readStat));
+  const describePartition = async (on, topic) => (
+    JSON.parse(await on.dohle(['topic', 'describe', topic, '-o', 'json'])).partitions[0]);
+
+  const dir = fs.mkdtempSync(path.join(os.tmpdir(), 'dohle-store-'));
+  const store = path.join(dir, 'store');
+  fs.mkdirSync(store);
+  process.on('exit', () => fs.rmSync(dir, { recursive: true, force: true, maxRetries: 5 }));
+  useCluster(1, ['--set', `dohle.remote.url=file://${store}`, '--set', 'offsets.topic.num.partitions=3']);
+
+  test('a tiered topic shows its local and remote sizes, and its upload lag', async () => {
+    await dohle('topic create clicks -p 1 -c remote.storage.enable=true -c dohle.remote.roll.ms=100');
+    await dohle('topic produce clicks', 'first\n');
+    await eventuallyEqual(async () => (await describePartition(cluster, 'clicks')).remote_end_offset, 1);
+    await open('topics/clicks/partitions');
+    const uploaded = (await describePartition(cluster, 'clicks')).remote_bytes;
+    const expected = [`${uploaded} B`, `${uploaded} B`, '0 ms'];
+    await eventuallyEqual(() => readTable('Partitions', 'Size', 'Remote', 'Upload lag'), [expected]);
+
+    // Without the store, the next record waits for its upload, and all three sizes differ.
+    fs.renameSync(store, `${store}.away`);
+    await dohle('topic produce clicks', 'a longer second record\n');
+    await eventually(async () => {
+      const local = (await describePartition(cluster, 'clicks')).size_bytes;
+      const sizes = [local, uploaded, local - uploaded].map((bytes) => `${bytes} B`);
+      assert.deepEqual(await readStats('Local size', 'Remote size', 'Not uploaded'), sizes);
+      assert.match((await readTable('Partitions', 'Upload lag'))[0][0], /^[1-9][\d.]* (ms|s|min)$/);
+    });
+    fs.renameSync(`${store}.away`, store);
+    await click('Delete');
+    await dialog().getByText(/\d+ B in the remote store/).waitFor();
+  });
+
+  test('a mirror shows its source, its topics and their sizes', async () => {
+    const source = await Cluster.start(BINARY, 1, ['--set', 'offsets.topic.num.partitions=3']);
+    try {
+      const address = source.nodes.get(1).kafka;
+      await source.dohle(words('topic create orders -p 1'));
+      await source.dohle(words('topic produce orders'), { input: 'first\n' });
+      await dohle(`mirror create old --from ${address} --topics orders`);
+
+      await open('mirrors');
+      const listed = [['old', 'Caught up', address, '0']];
+      await eventuallyEqual(() => readTable('Mirrors', 'Mirror', 'State', 'Source', 'Lag'), listed);
+      await follow('old');
+      const topics = [['orders', 'Copying', '1', '0']];
+      await eventuallyEqual(() => readTable('Topics', 'Topic', 'Phase', 'Partitions', 'Lag'), topics);
+      await eventually(async () => {
+        const size = `${(await describePartition(source, 'orders')).size_bytes} B`;
+        const [copied, atSource] = await readStats('Copied', "On the source's disks");
+        assert.equal(copied, size);
+        // A measurement of the source that times out is repeated only after a minute.
+        assert.ok([size, '–'].includes(atSource), atSource);
+      });
+    } finally {
+      source.stop();
+    }
   });
 });
 
