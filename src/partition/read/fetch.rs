@@ -24,6 +24,7 @@ use crate::log::{
 use crate::partition::effects::PostUnlock;
 use crate::partition::state::{Partition, PartitionInner, Role};
 use crate::partition::tiering::cache::{RemoteRange, Requester};
+use crate::partition::tiering::lookup::EpochSearch;
 use crate::partition::{PartitionError, TrafficKind, Watch};
 use crate::record::AbortedTransaction;
 
@@ -279,14 +280,20 @@ impl Partition {
         check_epoch(spec.leader_epoch, leader_epoch)?;
 
         // The local start follows the start with a delay, so the log may still have records that were deleted.
-        if state.remote.is_some_and(|remote| spec.offset < remote.start) {
+        let start = state.start();
+        if spec.offset < start {
             return Err(PartitionError::OffsetOutOfRange);
         }
-        let divergence = spec.last_fetched_epoch.map(|epoch| find_divergence(epoch, spec.offset, state));
-        let (diverging, epoch_in_list) = match divergence {
-            Some(Err(PartitionError::RemotePending)) => (None, spec.last_fetched_epoch),
-            divergence => (divergence.transpose()?.flatten(), None),
-        };
+
+        let mut diverging = None;
+        let mut epoch_in_list = None;
+        if let Some(epoch) = spec.last_fetched_epoch {
+            match state.find_epoch_end(epoch) {
+                EpochSearch::Done(Some(end)) => diverging = check_divergence(epoch, spec.offset, end),
+                EpochSearch::Done(None) => return Err(PartitionError::OffsetOutOfRange),
+                EpochSearch::NeedsSegmentList => epoch_in_list = Some(epoch),
+            }
+        }
         let needs_store = epoch_in_list.is_some() || (diverging.is_none() && spec.offset < state.log.log_start());
         let range = if needs_store { state.remote_range(self, leader_epoch) } else { None };
 
@@ -301,7 +308,7 @@ impl Partition {
             search: AbortedSearch::default(),
             high_watermark: state.role.high_watermark(),
             last_stable_offset: state.last_stable_offset(),
-            log_start: state.start(),
+            log_start: start,
             diverging,
             preferred_replica: None,
             is_from_follower,
@@ -491,11 +498,12 @@ impl Partition {
         let range = state.remote_range(self, leader_epoch);
         drop(state);
 
-        match (found, range) {
-            (Err(PartitionError::RemotePending), Some(range)) => {
+        match found {
+            EpochSearch::Done(end) => Ok(end),
+            EpochSearch::NeedsSegmentList => {
+                let range = range.ok_or(PartitionError::RemoteUnavailable)?;
                 self.find_remote_epoch_end(&range, epoch, Requester { owner: &Owner::CLUSTER, watch: None }).map(Some)
             }
-            (found, _) => found,
         }
     }
 
@@ -540,7 +548,10 @@ impl PartitionInner {
     fn follower_epoch_for(&self, spec: &FetchSpec) -> Option<LeaderEpoch> {
         let Role::Following(follower) = &self.role else { return None };
         let is_in_log = (self.log.log_start().max(self.start())..=self.log.log_end()).contains(&spec.offset);
-        let matches = |epoch| find_divergence(epoch, spec.offset, self) == Ok(None);
+        let matches = |epoch| match self.find_epoch_end(epoch) {
+            EpochSearch::Done(Some(end)) => check_divergence(epoch, spec.offset, end).is_none(),
+            EpochSearch::Done(None) | EpochSearch::NeedsSegmentList => false,
+        };
         follower.core.readable_epoch().filter(|_| is_in_log && spec.last_fetched_epoch.is_none_or(matches))
     }
 
@@ -599,21 +610,6 @@ fn check_epoch(requested: Option<LeaderEpoch>, current: LeaderEpoch) -> Result<(
         Some(epoch) if epoch > current => Err(PartitionError::UnknownLeaderEpoch { current }),
         _ => Ok(()),
     }
-}
-
-/// Returns where a consumer's log diverges from ours, given the epoch of its last record before `offset`. Fails with
-/// `OffsetOutOfRange` if `offset` is below the start or `epoch` is newer than all epochs in the log, and with
-/// `RemotePending` if only the segment list knows.
-fn find_divergence(
-    epoch: LeaderEpoch,
-    offset: Offset,
-    state: &PartitionInner,
-) -> Result<Option<LogEpochEnd>, PartitionError> {
-    if offset < state.start() {
-        return Err(PartitionError::OffsetOutOfRange);
-    }
-    let end = state.find_epoch_end(epoch)?.ok_or(PartitionError::OffsetOutOfRange)?;
-    Ok(check_divergence(epoch, offset, end))
 }
 
 /// Returns `end`, which is where `epoch` ends in our log, if a consumer that has read up to `offset` has diverged.

@@ -31,19 +31,23 @@ enum EpochPlace {
     SegmentList,
 }
 
+/// The result of a search for the end of a leader epoch that does not read the store.
+pub(in crate::partition) enum EpochSearch {
+    /// The end is `None` if the epoch is newer than all epochs in the log.
+    Done(Option<LogEpochEnd>),
+    NeedsSegmentList,
+}
+
 impl PartitionInner {
-    /// Like `Log::epoch_end`, but includes remote records. Fails with `RemotePending` if only the segment list knows.
-    pub(in crate::partition) fn find_epoch_end(
-        &self,
-        epoch: LeaderEpoch,
-    ) -> Result<Option<LogEpochEnd>, PartitionError> {
+    /// Like `Log::epoch_end`, but includes remote records.
+    pub(in crate::partition) fn find_epoch_end(&self, epoch: LeaderEpoch) -> EpochSearch {
         let local = self.log.epoch_end(epoch);
-        let Some(remote) = &self.remote else { return Ok(local) };
+        let Some(remote) = &self.remote else { return EpochSearch::Done(local) };
         let first_local = self.log.epochs().first().map(|first| first.epoch);
         match place_epoch(epoch, remote, self.log.log_start(), first_local) {
-            EpochPlace::Log => Ok(local),
-            EpochPlace::Boundary(last) => Ok(local.map(|local| LogEpochEnd { epoch: last, ..local })),
-            EpochPlace::SegmentList => Err(PartitionError::RemotePending),
+            EpochPlace::Log => EpochSearch::Done(local),
+            EpochPlace::Boundary(last) => EpochSearch::Done(local.map(|local| LogEpochEnd { epoch: last, ..local })),
+            EpochPlace::SegmentList => EpochSearch::NeedsSegmentList,
         }
     }
 }

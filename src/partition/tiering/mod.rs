@@ -17,7 +17,7 @@ mod chunk_table;
 pub(crate) mod export;
 mod lead;
 pub(super) mod lead_state;
-mod lookup;
+pub(super) mod lookup;
 mod outcome;
 pub(super) mod plan;
 mod read;
