@@ -247,10 +247,11 @@ pub(super) fn format_bytes(bytes: f64) -> String {
     }
 }
 
-/// Formats an age without a space, so that scripts can split a table's lines on whitespace.
+/// Formats an age or another period without a space, so that scripts can split a table's lines on whitespace.
 pub(super) fn format_age(ms: u64) -> String {
     match ms / 1_000 {
-        seconds @ ..120 => format!("{seconds}s"),
+        ..10 => format!("{:.1}s", ms as f64 / 1_000.0),
+        seconds @ 10..120 => format!("{seconds}s"),
         seconds @ 120..7_200 => format!("{}min", seconds / 60),
         seconds @ 7_200..172_800 => format!("{}h", seconds / 3_600),
         seconds => format!("{}d", seconds / 86_400),
@@ -282,6 +283,12 @@ pub(super) mod tests {
         let start = Instant::now();
         let latest = sample("id", start + Duration::from_secs(2), latest);
         Measurement { earlier: Some(sample("id", start, earlier)), latest }
+    }
+
+    #[test]
+    fn only_a_short_age_has_a_fraction() {
+        let ages = [0, 900, 9_400, 47_100, 120_000, 7_200_000, 172_800_000].map(format_age);
+        assert_eq!(ages, ["0.0s", "0.9s", "9.4s", "47s", "2min", "2h", "2d"]);
     }
 
     #[test]

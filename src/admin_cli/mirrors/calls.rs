@@ -87,12 +87,3 @@ pub(super) async fn wait_for_partitions(
         sleep(POLL_INTERVAL).await;
     }
 }
-
-/// Formats a period in the largest unit of which it has at least two.
-pub(super) fn format_period(ms: u64) -> String {
-    match ms / 1_000 {
-        0..120 => format!("{:.1}s", ms as f64 / 1_000.0),
-        seconds @ 120..7_200 => format!("{}min", seconds / 60),
-        seconds => format!("{}h", seconds / 3_600),
-    }
-}

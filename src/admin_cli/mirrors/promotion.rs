@@ -7,11 +7,11 @@ use clap::{Args, value_parser};
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::calls::{POLL_INTERVAL, Progress, fetch_status, format_period, new_client, wait_for_partitions};
+use super::calls::{POLL_INTERVAL, Progress, fetch_status, new_client, wait_for_partitions};
 use super::status::format_late_writes;
 use crate::admin_cli::dry_run::DryRun;
 use crate::admin_cli::target::{AdminClient, render};
-use crate::admin_cli::usage::or_unknown;
+use crate::admin_cli::usage::{format_age, or_unknown};
 use crate::base::counts::count_of;
 use crate::base::time::to_millis;
 use crate::cli_core::console::{Console, Output, TextTable, printable};
@@ -211,10 +211,10 @@ fn describe_losses(status: &MirrorStatus, pending: &[&MirrorTopicStatus]) -> Str
     let lag_ms = rows().filter_map(|row| row.lag_ms).max();
     let since = match (lag_ms, rows().filter(|row| row.lag_ms.is_none()).count() as u64) {
         (None, 0) => String::new(),
-        (Some(ms), 0) => format!(", from at least the last {}", format_period(ms)),
+        (Some(ms), 0) => format!(", from at least the last {}", format_age(ms)),
         (_, unknown) => format!(", from an unknown period, because {} reported no lag", count_of(unknown, "partition")),
     };
-    let age = status.offsets_age_ms.map_or_else(|| "of unknown age".to_owned(), |ms| format_period(ms) + " old");
+    let age = status.offsets_age_ms.map_or_else(|| "of unknown age".to_owned(), |ms| format_age(ms) + " old");
     let mut lines = vec![
         format!("a forced promotion of {} cannot be undone:", count_of(pending.len() as u64, "topic")),
         format!("Records that were not copied are lost: {records}{since}."),

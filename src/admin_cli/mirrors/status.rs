@@ -7,10 +7,10 @@ use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::calls::{POLL_INTERVAL, Progress, fetch_status, format_period, new_client};
+use super::calls::{POLL_INTERVAL, Progress, fetch_status, new_client};
 use super::source::add_settings;
 use crate::admin_cli::target::{AdminClient, id_or_none, render};
-use crate::admin_cli::usage::{format_bytes, or_unknown};
+use crate::admin_cli::usage::{format_age, format_bytes, or_unknown};
 use crate::base::counts::count_of;
 use crate::base::time::to_millis;
 use crate::cli_core::console::{Console, Output, TextTable, printable};
@@ -62,7 +62,7 @@ pub(super) async fn list(admin: &AdminClient, output: Output) -> Result<String, 
                 mirror.copying_partitions.to_string(),
                 mirror.stopped_partitions.to_string(),
                 if mirror.is_promoted { String::new() } else { or_unknown(mirror.lag_records) },
-                mirror.lag_ms.map(format_period).unwrap_or_default(),
+                mirror.lag_ms.map(format_age).unwrap_or_default(),
             ]);
         }
         table.render()
@@ -171,7 +171,7 @@ fn describe_wait(view: &StatusView) -> String {
 }
 
 fn describe_lag(status: &MirrorStatus) -> String {
-    let time = status.lag_ms.map(format_period);
+    let time = status.lag_ms.map(format_age);
     match (status.lag_records, time) {
         (Some(records), Some(time)) => format!("{}, {time}", count_of(records, "record")),
         (Some(records), None) => count_of(records, "record"),
@@ -192,7 +192,7 @@ fn describe_progress(StatusView { status, remaining_ms }: &StatusView) -> Option
         text += &format!(" here and {} on the source's disks", format_bytes(bytes as f64));
     }
     if let Some(remaining_ms) = remaining_ms {
-        text += &format!(", about {} left", format_period(*remaining_ms));
+        text += &format!(", about {} left", format_age(*remaining_ms));
     }
     Some(text)
 }
@@ -200,7 +200,7 @@ fn describe_progress(StatusView { status, remaining_ms }: &StatusView) -> Option
 fn describe_offsets(status: &MirrorStatus) -> String {
     let mut text = match status.offsets_age_ms {
         _ if !status.has_coordinator => "unknown, because the mirror's coordinator did not respond".to_owned(),
-        Some(age_ms) => format!("{}, {} old", count_of(status.copied_groups.into(), "group"), format_period(age_ms)),
+        Some(age_ms) => format!("{}, {} old", count_of(status.copied_groups.into(), "group"), format_age(age_ms)),
         None => "none since the mirror's coordinator started".to_owned(),
     };
     if let Some(obstacle) = &status.offsets_held_back_by {
@@ -225,9 +225,9 @@ fn format_status(view: &StatusView) -> String {
         info.push(["group offsets".into(), describe_offsets(status)]);
     }
     if status.topics.iter().any(|topic| topic.phase == "promoted") {
-        let late = status.late_check_age_ms.map(|age_ms| {
-            format!("{}, checked {} ago", count_of(status.late_records, "record"), format_period(age_ms))
-        });
+        let late = status
+            .late_check_age_ms
+            .map(|age_ms| format!("{}, checked {} ago", count_of(status.late_records, "record"), format_age(age_ms)));
         info.push(["late writes".into(), late.unwrap_or_else(|| "not checked yet".to_owned())]);
     }
 
@@ -249,7 +249,7 @@ fn format_topics(status: &MirrorStatus) -> Vec<String> {
             topic.phase.clone(),
             topic.partition_count.to_string(),
             format_lag(topic.lag_records),
-            topic.lag_ms.map(format_period).unwrap_or_default(),
+            topic.lag_ms.map(format_age).unwrap_or_default(),
         ]);
         for row in &topic.partitions {
             partitions.push([
@@ -258,7 +258,7 @@ fn format_topics(status: &MirrorStatus) -> Vec<String> {
                 or_empty(row.end_offset),
                 or_empty(row.source_end_offset),
                 format_lag(row.lag_records),
-                row.lag_ms.map(format_period).unwrap_or_default(),
+                row.lag_ms.map(format_age).unwrap_or_default(),
                 or_empty(row.final_end),
                 printable(row.error()),
             ]);
@@ -418,7 +418,7 @@ mod tests {
 mirror         old
 state          copying
 lag            300 records, 4.0s
-progress       25% of the records, 1.0KiB here and 4.0KiB on the source's disks, about 12.0s left
+progress       25% of the records, 1.0KiB here and 4.0KiB on the source's disks, about 12s left
 group offsets  0 groups, 0.9s old; held back: orders-0
 
 TOPIC   PHASE    PARTITIONS  LAG  LAG-TIME
