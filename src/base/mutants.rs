@@ -179,7 +179,7 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    pub const ALL: [Self; 82] = [
+    pub const ALL: [Self; 83] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
