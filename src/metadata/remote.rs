@@ -141,6 +141,9 @@ pub struct RemoteStore {
     /// The last claim for which no known broker was running, unless an operator has claimed the directory since. This
     /// cluster may be a clone, so it keeps every object that it has not written since that claim (T9).
     pub inherited_before: Option<Claim>,
+    /// The number of the last claim that took the directory while it was foreign, or 0. A backup from before that claim
+    /// may have been written by another copy of the cluster.
+    pub taken_over_at: u64,
 }
 
 impl RemoteStore {
@@ -153,7 +156,7 @@ impl RemoteStore {
         let digest = digest.pair(self.keeper.0 as u32, flags).word(self.verified_index.0);
         let claims = std::iter::once(self.claim).chain(self.previous_claim).chain(self.inherited_before);
         let digest = claims.fold(digest, |digest, it| digest.word(it.number).word(it.token).word(it.index.0));
-        let digest = digest.word(self.readers.len() as u64);
+        let digest = digest.word(self.taken_over_at).word(self.readers.len() as u64);
         self.readers.iter().chain(&self.known_brokers).fold(digest, |digest, node| digest.word(node.0 as u64))
     }
 }

@@ -43,6 +43,7 @@ impl RemoteStore {
             readers: BTreeSet::new(),
             known_brokers: BTreeSet::new(),
             inherited_before: None,
+            taken_over_at: 0,
         }
     }
 
@@ -90,6 +91,7 @@ impl RemoteStore {
             is_claim_verified: false,
             readers: BTreeSet::new(),
             inherited_before: None,
+            taken_over_at: if self.ownership == Ownership::Foreign { number } else { self.taken_over_at },
             ..self.clone()
         })
     }

@@ -59,6 +59,7 @@ fn encode_store(store: &RemoteStore) -> proto::RemoteStore {
         readers: store.readers.iter().map(|node| node.0).collect(),
         known_brokers: store.known_brokers.iter().map(|node| node.0).collect(),
         inherited_before: store.inherited_before.map(encode_claim),
+        taken_over_at: store.taken_over_at,
     }
 }
 
@@ -74,6 +75,7 @@ fn decode_store(it: proto::RemoteStore) -> Result<RemoteStore, MalformedRecord> 
         readers: it.readers.into_iter().map(NodeId).collect(),
         known_brokers: it.known_brokers.into_iter().map(NodeId).collect(),
         inherited_before: it.inherited_before.map(decode_claim),
+        taken_over_at: it.taken_over_at,
     })
 }
 

@@ -51,6 +51,7 @@ fn store_state() -> RemoteStore {
         readers: BTreeSet::new(),
         known_brokers: BTreeSet::new(),
         inherited_before: None,
+        taken_over_at: 0,
     }
 }
 

@@ -127,7 +127,11 @@ impl State {
         let cluster = connect_locally(broker);
         let updated = timeout(OFFSETS_TIMEOUT, Box::pin(self.offsets.update(broker, &cluster, image))).await;
         let held_back_by = updated.unwrap_or_else(|_| Some("timed out reading the offsets of the groups".to_owned()));
-        let previous = self.newest.as_ref().map(|(_, newest)| &newest.catalog);
+
+        // Another copy's lists can lack segments that this cluster needs, so a sweep must never go by one of them.
+        let own = self.newest.as_ref().filter(|(file, _)| file.follows_takeover(store));
+        let own = own.map(|(_, newest)| Arc::clone(newest));
+        let previous = own.as_ref().map(|own| &own.catalog);
         let keeping = keep_needed(&mut catalog, previous, seen, &self.offsets.needs());
         let held_back_by = held_back_by.map(|reason| explain_kept_space(reason, keeping));
 
@@ -144,7 +148,7 @@ impl State {
         };
         let offsets_read_at = backup.offsets.as_ref().map(|offsets| offsets.read_at);
         let status = BackupStatus { written_at: Some(backup.written_at), offsets_read_at, held_back_by };
-        if self.newest.as_ref().is_none_or(|(_, newest)| backup.differs_from(newest)) {
+        if own.is_none_or(|own| backup.differs_from(&own)) {
             let bytes = codec::encode(&backup)?;
             let name = format!("{name}{:016x}", broker.world().entropy.next_u64());
             let file = BackupFile { name, size: bytes.len() as u64 };

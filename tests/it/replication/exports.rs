@@ -96,6 +96,7 @@ impl Leader {
             readers: BTreeSet::new(),
             known_brokers: BTreeSet::new(),
             inherited_before: None,
+            taken_over_at: 0,
         };
         let image = with_records(&Image::default(), &[MetadataRecord::Remote(RemoteRecord::StoreSet(Arc::new(state)))]);
         let (_, images) = watch::channel(Arc::new(image));

@@ -92,6 +92,7 @@ impl Case {
             readers: REPLICAS.into(),
             known_brokers: REPLICAS.into(),
             inherited_before: None,
+            taken_over_at: 0,
         };
         let end = local[local.len() - 1];
         Self {

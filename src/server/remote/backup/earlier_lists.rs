@@ -6,6 +6,7 @@
 //! spares all later objects too, and deletes them once the offsets have advanced.
 //!
 //! Only a list that the metadata has named is kept. Any other may be from a copy of the cluster, with other records.
+//! For the same reason, none is taken from a backup that was written before the cluster took over a foreign directory.
 
 use std::collections::{BTreeMap, VecDeque};
 

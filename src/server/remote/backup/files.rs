@@ -3,6 +3,7 @@
 use super::codec::{self, MAX_BACKUP_BYTES};
 use super::contents::Backup;
 use crate::base::ids::MetadataIndex;
+use crate::metadata::remote::RemoteStore;
 use crate::remote::{Bucket, RemoteError};
 
 pub(crate) const BACKUPS_PREFIX: &str = "backups/";
@@ -22,6 +23,11 @@ impl BackupFile {
     /// because the index can fall when metadata is lost, whereas a claim always outbids those in the store (T8).
     pub(crate) fn name_prefix(claim: u64, index: MetadataIndex) -> String {
         format!("{claim:020}-{:020}-", index.0)
+    }
+
+    /// Returns whether the backup was written since the cluster last took the directory over from another copy.
+    pub(crate) fn follows_takeover(&self, store: &RemoteStore) -> bool {
+        self.name >= Self::name_prefix(store.taken_over_at, MetadataIndex(0))
     }
 
     pub(crate) fn key(&self, prefix: &str) -> String {

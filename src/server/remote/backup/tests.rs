@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::codec::{decode, encode};
 use super::contents::{Backup, Catalog, Cleanup, EarlierList, Offsets, Protection, find_schemas_topic};
 use super::earlier_lists::{History, Needs, OldestLists, keep_needed};
+use super::files::BackupFile;
 use super::offsets::{OffsetTracker, combine};
 use super::schemas::CompactedRecords;
 use crate::base::clock::WallMillis;
@@ -309,6 +310,17 @@ fn replaced_lists_are_kept_and_not_swept_until_the_offsets_have_passed_them() {
     // The start passes the remote end, so the log has no current list.
     set_log(&mut image, INPUT, RemoteLog { start: Offset(40), ..uploaded_to(30) });
     assert_eq!(back_up(&image, &first, &history, 22).1, [30]);
+}
+
+#[test]
+fn only_a_claim_of_a_foreign_directory_discards_the_lists_of_earlier_backups() {
+    let backup_at = |claim| BackupFile { name: BackupFile::name_prefix(claim, MetadataIndex(3)), size: 0 };
+    let sole = RemoteStore::created(NodeId(1), "cluster", 7, MetadataIndex(1));
+    let confirmed = sole.taken(NodeId(1), 10, 8, MetadataIndex(2)).unwrap();
+    assert!(backup_at(1).follows_takeover(&confirmed));
+
+    let taken_over = sole.surrendered().taken(NodeId(1), 10, 8, MetadataIndex(2)).unwrap();
+    assert_eq!([9, 10, 11].map(|claim| backup_at(claim).follows_takeover(&taken_over)), [false, true, true]);
 }
 
 #[test]
