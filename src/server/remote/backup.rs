@@ -34,7 +34,7 @@ use crate::base::counts::count_of;
 use crate::base::error::HintedError;
 use crate::broker::Broker;
 use crate::metadata::Image;
-use crate::metadata::remote::Remote;
+use crate::metadata::remote::{Remote, RemoteStore};
 use crate::remote::{Bucket, RemoteError};
 use crate::server::lazy_reactor::LazyReactor;
 
@@ -63,7 +63,7 @@ pub struct BackupStatus {
 /// The state that one round leaves for the next. Clones are cheap.
 #[derive(Clone, Default)]
 struct State {
-    /// The newest backup in the store, if it is readable.
+    /// The newest backup in the store, if it is readable and this cluster has written it.
     newest: Option<(BackupFile, Arc<Backup>)>,
     offsets: OffsetTracker,
     schemas: Schemas,
@@ -114,7 +114,7 @@ impl State {
     ) -> Result<(), HintedError> {
         let store = image.remote().store().ok_or("the cluster has no directory in the store yet")?;
         let name = BackupFile::name_prefix(store.claim.number, image.applied());
-        if let Some(newest) = self.find_newest(bucket).await?
+        if let Some(newest) = self.find_newest(bucket, store).await?
             && newest.name >= name
         {
             // That backup was made from this image or a later one.
@@ -128,10 +128,8 @@ impl State {
         let updated = timeout(OFFSETS_TIMEOUT, Box::pin(self.offsets.update(broker, &cluster, image))).await;
         let held_back_by = updated.unwrap_or_else(|_| Some("timed out reading the offsets of the groups".to_owned()));
 
-        // Another copy's lists can lack segments that this cluster needs, so a sweep must never go by one of them.
-        let own = self.newest.as_ref().filter(|(file, _)| file.follows_takeover(store));
-        let own = own.map(|(_, newest)| Arc::clone(newest));
-        let previous = own.as_ref().map(|own| &own.catalog);
+        let newest = self.newest.as_ref().map(|(_, newest)| Arc::clone(newest));
+        let previous = newest.as_ref().map(|newest| &newest.catalog);
         let keeping = keep_needed(&mut catalog, previous, seen, &self.offsets.needs());
         let held_back_by = held_back_by.map(|reason| explain_kept_space(reason, keeping));
 
@@ -148,7 +146,7 @@ impl State {
         };
         let offsets_read_at = backup.offsets.as_ref().map(|offsets| offsets.read_at);
         let status = BackupStatus { written_at: Some(backup.written_at), offsets_read_at, held_back_by };
-        if own.is_none_or(|own| backup.differs_from(&own)) {
+        if newest.is_none_or(|newest| backup.differs_from(&newest)) {
             let bytes = codec::encode(&backup)?;
             let name = format!("{name}{:016x}", broker.world().entropy.next_u64());
             let file = BackupFile { name, size: bytes.len() as u64 };
@@ -166,8 +164,15 @@ impl State {
 
     /// Returns the newest backup in the store, and reads it if another keeper has written it. A new keeper thus keeps
     /// the offsets of its predecessor until it has newer ones.
-    async fn find_newest(&mut self, bucket: &Bucket) -> Result<Option<BackupFile>, RemoteError> {
-        let newest = files::list(bucket, BACKUPS_PREFIX).await?.pop();
+    ///
+    /// Only a backup from a claim that this cluster has won is read. Another copy of the cluster has other records at
+    /// the same offsets, and its lists can lack segments that this cluster needs.
+    async fn find_newest(&mut self, bucket: &Bucket, store: &RemoteStore) -> Result<Option<BackupFile>, HintedError> {
+        let listed = files::list(bucket, BACKUPS_PREFIX).await?.pop();
+        if let Some(file) = listed.as_ref().filter(|file| file.is_from_later_claim(store)) {
+            return Err(HintedError::new(format!("a later keeper has written the backup {}", file.name)));
+        }
+        let newest = listed.filter(|file| file.follows_takeover(store));
         self.newest.take_if(|(known, _)| newest.as_ref() != Some(&*known));
         if let Some(file) = newest.as_ref().filter(|_| self.newest.is_none()) {
             match file.read(bucket, BACKUPS_PREFIX).await {
@@ -176,7 +181,7 @@ impl State {
                     self.newest = Some((file.clone(), Arc::new(backup)));
                 }
                 Err(RemoteError::Corrupt { .. }) => {} // the round replaces it
-                Err(error) => return Err(error),
+                Err(error) => return Err(error.into()),
             }
         }
         Ok(newest)

@@ -30,6 +30,11 @@ impl BackupFile {
         self.name >= Self::name_prefix(store.taken_over_at, MetadataIndex(0))
     }
 
+    /// Returns whether the backup was written after the claim of `store` was replaced, perhaps by another copy's.
+    pub(crate) fn is_from_later_claim(&self, store: &RemoteStore) -> bool {
+        self.name >= Self::name_prefix(store.claim.number.saturating_add(1), MetadataIndex(0))
+    }
+
     pub(crate) fn key(&self, prefix: &str) -> String {
         format!("{prefix}{}", self.name)
     }

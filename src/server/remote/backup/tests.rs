@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::State;
 use super::codec::{decode, encode};
 use super::contents::{Backup, Catalog, Cleanup, EarlierList, Offsets, Protection, find_schemas_topic};
 use super::earlier_lists::{History, Needs, OldestLists, keep_needed};
-use super::files::BackupFile;
+use super::files::{BACKUPS_PREFIX, BackupFile};
 use super::offsets::{OffsetTracker, combine};
 use super::schemas::CompactedRecords;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{ClusterId, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};
+use crate::base::object_store::tests::MemoryStore;
 use crate::coordinator::LogRecord;
 use crate::coordinator::registry::noop_record;
 use crate::kafka_wire::Text;
@@ -23,6 +25,7 @@ use crate::metadata::partitions::Partition;
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use crate::metadata::remote::{Checksum, RemoteLog, RemoteRecord, RemoteSegments, RemoteStore, UploadId};
 use crate::metadata::{Image, MetadataRecord};
+use crate::remote::Bucket;
 use crate::server::mirror::CommittedOffsets;
 
 pub(crate) const INPUT: TopicId = TopicId(Uuid([1; 16]));
@@ -312,15 +315,31 @@ fn replaced_lists_are_kept_and_not_swept_until_the_offsets_have_passed_them() {
     assert_eq!(back_up(&image, &first, &history, 22).1, [30]);
 }
 
-#[test]
-fn only_a_claim_of_a_foreign_directory_discards_the_lists_of_earlier_backups() {
-    let backup_at = |claim| BackupFile { name: BackupFile::name_prefix(claim, MetadataIndex(3)), size: 0 };
+#[tokio::test]
+async fn a_keeper_continues_only_from_a_backup_of_its_own_cluster() {
     let sole = RemoteStore::created(NodeId(1), "cluster", 7, MetadataIndex(1));
     let confirmed = sole.taken(NodeId(1), 10, 8, MetadataIndex(2)).unwrap();
-    assert!(backup_at(1).follows_takeover(&confirmed));
-
     let taken_over = sole.surrendered().taken(NodeId(1), 10, 8, MetadataIndex(2)).unwrap();
-    assert_eq!([9, 10, 11].map(|claim| backup_at(claim).follows_takeover(&taken_over)), [false, true, true]);
+
+    // `None` stands for a round that fails.
+    for (case, store, claim, expected) in [
+        ("the current claim", &sole, 1, Some(true)),
+        ("a copy has won while the keeper was frozen", &sole, 2, None),
+        ("before a confirmation", &confirmed, 1, Some(true)),
+        ("before a takeover", &taken_over, 9, Some(false)),
+        ("since a takeover", &taken_over, 10, Some(true)),
+    ] {
+        let bucket = Bucket::new(Arc::new(MemoryStore::default()), "cluster", Arc::default());
+        let key = format!("{BACKUPS_PREFIX}{}{:016x}", BackupFile::name_prefix(claim, MetadataIndex(3)), 0);
+        bucket.put(&key, encode(&full_backup()).unwrap()).await.unwrap();
+
+        let mut state = State::default();
+        let found = state.find_newest(&bucket, store).await;
+        assert_eq!(found.ok().map(|file| file.is_some()), expected, "{case}");
+        let is_own = expected == Some(true);
+        assert_eq!(state.newest.is_some(), is_own, "{case}: the lists");
+        assert_eq!(state.offsets.published(&source_image()).is_some(), is_own, "{case}: the offsets");
+    }
 }
 
 #[test]
