@@ -8,7 +8,7 @@ use dohle::base::ids::MetadataIndex;
 use dohle::metadata::remote::UploadId;
 use dohle::remote::{MARKER_KEY, claim_key};
 
-use super::store::Store;
+use super::store::{Store, file_name};
 use super::topic::Topic;
 use super::wait_for_status;
 use crate::cluster::Cluster;
@@ -24,11 +24,15 @@ fn start_foreign_node(store: &Store) -> (Cluster, Topic) {
     let topic = Topic::create_tiered(&cluster, 3);
     store.wait_for_segments(2);
 
+    write_later_claim(store);
+    wait_for_status(&cluster, "the directory is foreign", |status| status["ownership"] == "foreign");
+    (cluster, topic)
+}
+
+fn write_later_claim(store: &Store) {
     let marker = store.list().into_iter().find(|path| path.ends_with(MARKER_KEY)).unwrap();
     let directory = marker.parent().unwrap().parent().unwrap();
     fs::write(directory.join(claim_key(FAR_AHEAD, 1)), "").unwrap();
-    wait_for_status(&cluster, "the directory is foreign", |status| status["ownership"] == "foreign");
-    (cluster, topic)
 }
 
 /// Checks that a claim and its dry run fail with `reason`, and that the directory stays foreign.
@@ -79,4 +83,17 @@ fn a_claim_is_refused_until_a_missing_segment_list_is_back() {
     fs::write(&list, contents).unwrap();
     claim(&cluster, "remote claim --yes");
     topic.wait_for_start(0);
+}
+
+#[test]
+fn a_claim_first_records_a_loss_that_no_round_has_noticed() {
+    let store = Store::new();
+    let cluster = Cluster::start(1, &[store.url_setting().as_str(), "dohle.remote.check.interval.ms=3600000"]);
+    wait_for_status(&cluster, "the only round has ended", |status| status["brokers"][0]["sees_marker"] == true);
+    write_later_claim(&store);
+
+    // Only a cluster that has recorded the directory as foreign writes a conflict notice.
+    claim(&cluster, "remote claim --yes");
+    let objects = store.list();
+    assert!(objects.iter().any(|path| file_name(path).starts_with("conflict-")), "{objects:?}");
 }
