@@ -77,7 +77,7 @@ impl Sight {
     }
 }
 
-/// Takes steps until there is nothing to do. Without a schedule, it only finishes a claim that this node has made.
+/// Takes steps until there is nothing to do. Without a schedule, it begins a round only if the cluster is outbid.
 pub(super) async fn run_round(
     broker: &Broker,
     bucket: &Bucket,
@@ -161,6 +161,8 @@ struct PlannedTake {
     bucket: Bucket,
     number: u64,
     has_marker: bool,
+    /// Whether another cluster has claimed the directory, and no round has noticed that yet.
+    has_unnoticed_loss: bool,
 }
 
 /// Makes the checks of [`take_store`], and changes nothing.
@@ -180,14 +182,20 @@ async fn plan_take(broker: &Broker, accepts_loss: bool) -> Result<PlannedTake, H
         HintedError::new("an object under owner/ in the store has a number that no claim can exceed")
             .with_hint("delete the claim or conflict notice with the highest number")
     })?;
-    Ok(PlannedTake { bucket, number, has_marker: owner.has_marker })
+    let has_unnoticed_loss = store.ownership != Ownership::Foreign && store.is_outbid(&owner.claims);
+    Ok(PlannedTake { bucket, number, has_marker: owner.has_marker, has_unnoticed_loss })
 }
 
 /// Makes this cluster the sole owner of its directory, on an operator's word that no other cluster needs it (T8). The
 /// cluster then deletes unused objects even if it has inherited them. The function also replaces a marker or claims
 /// that were deleted. It may be repeated after any failure.
 pub async fn take_store(broker: &Broker, accepts_loss: bool) -> Result<(), HintedError> {
-    let PlannedTake { bucket, number, has_marker } = plan_take(broker, accepts_loss).await?;
+    let PlannedTake { bucket, number, has_marker, has_unnoticed_loss } = plan_take(broker, accepts_loss).await?;
+
+    // The controller must know that the directory was foreign, or the keeper would trust the other cluster's backup.
+    if has_unnoticed_loss {
+        Box::pin(run_round(broker, &bucket, None)).await?;
+    }
     if !has_marker {
         bucket.put(MARKER_KEY, OWNER_TEXT.into()).await?;
     }
