@@ -102,6 +102,7 @@ async fn run(
     let bucket = Box::pin(open_own_directory(broker)).await?;
     let world = broker.world();
     let source = Box::pin(Source::open(&*world.object_stores, &request.url, bucket.directory())).await?;
+    let signs_of_copies = Box::pin(source.list_signs_of_copies()).await?;
     let backup = Arc::clone(&source.first.backup);
     let catalog = &backup.catalog;
 
@@ -174,7 +175,7 @@ async fn run(
     let mut report = report::describe(&backup, &plan, offsets.as_deref(), &ranges, world.clock.now());
     source.directory().clone_into(&mut report.directory);
     report.acls -= acls.omitted;
-    report.warnings.extend(acls.warning.into_iter().chain(source.first.warning.clone()));
+    report.warnings.extend(acls.warning.into_iter().chain(source.first.warning.clone()).chain(signs_of_copies));
     report.missing.extend(acls.missing.into_iter().chain(target.missing));
     Ok(report)
 }

@@ -59,6 +59,7 @@ pub(crate) fn encode(backup: &Backup) -> Result<Bytes, HintedError> {
         checks_acls,
         enforces_acls,
         allows_if_no_acl,
+        inherited_before: backup.catalog.inherited_before,
     }));
     encode_catalog(&backup.catalog, &mut add);
     for record in backup.schemas.iter() {
@@ -224,6 +225,7 @@ impl Decoder {
             Entry::Cluster(it) => {
                 catalog.users = it.users;
                 catalog.mirrors = it.mirrors;
+                catalog.inherited_before = it.inherited_before;
                 let proto::BackedUpCluster { requires_login, checks_acls, enforces_acls, allows_if_no_acl, .. } = it;
                 catalog.protection = Protection { requires_login, checks_acls, enforces_acls, allows_if_no_acl };
                 self.backup.cluster = ClusterId(decode_id(&it.cluster_id)?);

@@ -117,6 +117,8 @@ pub(crate) struct Catalog {
     pub users: u64,
     pub mirrors: u64,
     pub protection: Protection,
+    /// The number of the claim from which on the cluster may be a clone (T9). Earlier backups are then its original's.
+    pub inherited_before: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Default, Debug)]
@@ -213,6 +215,7 @@ impl Catalog {
             quotas: quotas.collect(),
             users: image.users().len() as u64,
             mirrors: image.mirrors().iter().count() as u64,
+            inherited_before: image.remote().store().and_then(|store| store.inherited_before).map(|claim| claim.number),
             ..Self::default()
         };
         for scope in image.configs().scopes() {

@@ -109,6 +109,7 @@ fn full_backup() -> Backup {
     let earlier = EarlierList { version, checksum: Checksum { size: 3, crc: 4 }, until: Offset(5) };
     catalog.topics.get_mut(&INPUT).unwrap().logs.get_mut(&FIRST).unwrap().earlier.push(earlier);
     catalog.users = 2;
+    catalog.inherited_before = Some(6);
     catalog.protection = Protection { requires_login: true, enforces_acls: true, ..Protection::default() };
     Backup {
         cluster: ClusterId(Uuid([9; 16])),
@@ -188,6 +189,15 @@ fn secret_unknown_and_local_settings_are_left_out() {
     let catalog = Catalog::of(&image, &|_| WEEK).unwrap();
     assert_eq!(Vec::from_iter(catalog.cluster_settings.keys()), ["log.retention.ms"]);
     assert_eq!(Vec::from_iter(catalog.topics[&INPUT].settings.keys()), [REMOTE_STORAGE_ENABLE]);
+}
+
+#[test]
+fn a_backup_records_whether_its_cluster_may_be_a_clone() {
+    let mut image = source_image();
+    let mut store = RemoteStore::created(NodeId(1), "cluster", 7, MetadataIndex(1));
+    store.inherited_before = Some(store.claim);
+    apply(&mut image, MetadataRecord::Remote(RemoteRecord::StoreSet(Arc::new(store))));
+    assert_eq!(Catalog::of(&image, &|_| WEEK).unwrap().inherited_before, Some(1));
 }
 
 #[test]

@@ -31,6 +31,9 @@ const MAX_PREDICTIONS: usize = 3;
 /// The directory of the new cluster in which each attempt saves its offsets.
 const RESTORES_PREFIX: &str = "restores/";
 
+const CONFLICT_WARNING: &str = "the source's directory has a conflict notice, so two copies of the cluster may have \
+                                used it. The backup is from the one that won the claim";
+
 pub(super) struct Source {
     pub bucket: Bucket,
     /// The backup that was the newest when this attempt began. It decides what is restored.
@@ -81,6 +84,22 @@ impl Source {
 
     pub(super) fn directory(&self) -> &str {
         self.bucket.directory()
+    }
+
+    /// Returns a warning for each sign that the first backup may be that of an unwanted copy of the cluster.
+    pub(super) async fn list_signs_of_copies(&self) -> Result<Vec<String>, RemoteError> {
+        let mut warnings = Vec::new();
+        if !self.bucket.read_owner().await?.conflicts.is_empty() {
+            warnings.push(CONFLICT_WARNING.to_owned());
+        }
+        if let Some(claim) = self.first.backup.catalog.inherited_before {
+            warnings.push(format!(
+                "the backup may be that of a clone, because all brokers of its cluster had rebooted or moved at once. \
+                 To restore the state from before that, move the objects from {BACKUPS_PREFIX}{claim:020} on out of \
+                 the source's directory, and restore into a new cluster"
+            ));
+        }
+        Ok(warnings)
     }
 
     /// Returns the newest backup that this attempt has read.

@@ -25,7 +25,9 @@ use crate::metadata::acls::{Acl, Effect, Operation, PatternType, ResourceType};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::remote::{RemoteLog, UploadId};
 use crate::record::BatchBuilder;
-use crate::remote::{Bucket, ObjectKind, PartitionKey, RemoteSegment, SegmentList, SegmentWriter, object_key};
+use crate::remote::{
+    Bucket, ObjectKind, PartitionKey, RemoteSegment, SegmentList, SegmentWriter, conflict_key, object_key,
+};
 use crate::server::remote::backup::codec::encode;
 use crate::server::remote::backup::contents::{BackedUpTopic, Backup, Cleanup, EarlierList, Offsets, Protection};
 use crate::server::remote::backup::earlier_lists::Needs;
@@ -290,6 +292,22 @@ async fn a_damaged_backup_is_reported_and_the_one_before_it_is_used() {
     fixture.upload(0).await;
     fixture.old.put(&backup_key(2), Bytes::from("damaged")).await.unwrap();
     assert!(fixture.open().await.first.warning.is_some_and(|warning| warning.contains("is corrupt")));
+}
+
+#[tokio::test]
+async fn a_backup_that_may_be_from_a_copy_of_the_cluster_is_reported() {
+    let mut fixture = Fixture::new();
+    fixture.upload(0).await;
+    assert!(fixture.open().await.list_signs_of_copies().await.unwrap().is_empty());
+
+    let mut backup = Backup::clone(&fixture.open().await.first.backup);
+    backup.catalog.inherited_before = Some(2);
+    fixture.old.put(&backup_key(3), encode(&backup).unwrap()).await.unwrap();
+    fixture.old.put(&conflict_key(3, 1), Bytes::from("notice")).await.unwrap();
+    let warnings = fixture.open().await.list_signs_of_copies().await.unwrap().join("\n");
+    for part in ["two copies of the cluster", "from backups/00000000000000000002 on"] {
+        assert!(warnings.contains(part), "{warnings}");
+    }
 }
 
 #[tokio::test]
