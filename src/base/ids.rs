@@ -179,6 +179,9 @@ pub struct DirectoryPlace {
     pub boot: Uuid,
     pub device: u64,
     pub inode: u64,
+    /// Distinguishes the volumes that have had this device number. A clone that is attached after its original was
+    /// detached often gets the same one.
+    pub volume: u64,
 }
 
 /// Orders ids by their bytes. A derived implementation would call `memcmp` at each step of a map lookup.

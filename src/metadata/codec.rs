@@ -552,11 +552,11 @@ pub(crate) fn decode_registration(it: proto::NodeRegistered) -> Result<Registrat
 }
 
 fn encode_place(it: DirectoryPlace) -> proto::DirectoryPlace {
-    proto::DirectoryPlace { boot_id: id(it.boot), device: it.device, inode: it.inode }
+    proto::DirectoryPlace { boot_id: id(it.boot), device: it.device, inode: it.inode, volume: it.volume }
 }
 
 fn decode_place(it: &proto::DirectoryPlace) -> Result<DirectoryPlace, MalformedRecord> {
-    Ok(DirectoryPlace { boot: uuid(&it.boot_id, "boot_id")?, device: it.device, inode: it.inode })
+    Ok(DirectoryPlace { boot: uuid(&it.boot_id, "boot_id")?, device: it.device, inode: it.inode, volume: it.volume })
 }
 
 fn encode_listener(it: &BrokerEndpoint) -> proto::Listener {

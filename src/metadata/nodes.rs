@@ -220,8 +220,9 @@ impl Registration {
         let digest = digest.bytes(self.peer_address.as_bytes()).bytes(self.admin_address.as_bytes());
         let digest = self.rack.iter().fold(digest, |digest, rack| digest.bytes(rack.as_bytes()));
         let digest = self.directory_created_at.iter().fold(digest, |digest, at| digest.word(at.0 as u64));
-        let digest =
-            self.place.iter().fold(digest, |digest, it| digest.bytes(&it.boot.0).word(it.device).word(it.inode));
+        let digest = self.place.iter().fold(digest, |digest, place| {
+            digest.bytes(&place.boot.0).word(place.device).word(place.inode).word(place.volume)
+        });
         digest.bytes(self.version.as_bytes()).pair(self.has_remote_store.into(), self.max_feature_level.0)
     }
 }

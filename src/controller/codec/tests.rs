@@ -35,7 +35,7 @@ fn registration() -> Registration {
         max_feature_level: FeatureLevel(1),
         has_remote_store: true,
         directory_created_at: Some(WallMillis(5)),
-        place: Some(DirectoryPlace { boot: Uuid([6; 16]), device: 7, inode: 8 }),
+        place: Some(DirectoryPlace { boot: Uuid([6; 16]), device: 7, inode: 8, volume: 9 }),
     }
 }
 

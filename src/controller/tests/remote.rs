@@ -205,7 +205,7 @@ fn to_owned(settings: &[(&str, &str)]) -> Vec<(String, String)> {
 }
 
 fn place(boot: &str, device: u64, inode: u64) -> Option<DirectoryPlace> {
-    Some(DirectoryPlace { boot: text_id(boot), device, inode })
+    Some(DirectoryPlace { boot: text_id(boot), device, inode, volume: 1 })
 }
 
 fn create_store(node: i32, directory: &str) -> Command {
@@ -330,11 +330,12 @@ fn brokers_can_move_one_after_the_other_between_two_claims() {
 #[test]
 fn only_a_restart_in_the_same_place_proves_continuity() {
     type Change = fn(&mut Registration);
-    let cases: [(&str, Change, bool); 7] = [
+    let cases: [(&str, Change, bool); 8] = [
         ("the same place", |_| {}, true),
         ("another boot", |it| it.place = place("second", 1, 9), false),
         ("another device", |it| it.place = place("first", 5, 9), false),
         ("another inode", |it| it.place = place("first", 1, 5), false),
+        ("another volume", |it| it.place = it.place.map(|old| DirectoryPlace { volume: 2, ..old }), false),
         ("an unknown place", |it| it.place = None, false),
         ("no creation time", |it| it.directory_created_at = None, false),
         ("an emptied directory", |it| it.directories[0].0 = text_id("new"), false),

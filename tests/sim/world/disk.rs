@@ -573,7 +573,7 @@ impl Disk for SimDisk {
     }
 
     fn locate(&self, _dir: &Path) -> Option<DirectoryPlace> {
-        Some(DirectoryPlace { boot: self.boot_id().ok()?.0, device: 1, inode: 1 })
+        Some(DirectoryPlace { boot: self.boot_id().ok()?.0, device: 1, inode: 1, volume: 1 })
     }
 }
 
