@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::mirrors::{Site, restore, source};
+use super::mirrors::{Site, restore, source, spec};
 use super::world::{registration, text_id};
 use crate::base::ids::{
     IncarnationId, LeaderEpoch, LogEnd, LogState, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId,
 };
 use crate::controller::{AdoptStrays, Command, RejectionCode, is_promoted_by_restore};
-use crate::metadata::mirrors::{LocalLoss, MirrorPhase};
+use crate::metadata::mirrors::{LocalLoss, MirrorPhase, MirrorSpec, NameFilter};
 use crate::metadata::nodes::{LogReport, Registration, StrayTopic};
 
 const FIRST: PartitionIndex = PartitionIndex(0);
@@ -86,12 +86,11 @@ type Event = fn(&mut Site);
 
 #[test]
 fn each_way_to_lose_copied_records_prevents_a_promotion_until_the_loss_is_accepted() {
-    let events: [Event; 8] = [
+    let events: [Event; 7] = [
         |site| _ = copy_again(site),
         delete_without_grace,
         restore_older_copy,
         restore_after_checkpoint,
-        |site| restart_copy(site, LogState::MaybeTruncated),
         |site| restart_copy(site, LogState::Truncated),
         adopt_partition,
         |site| site.world.recover(&[]),
@@ -117,8 +116,9 @@ fn each_way_to_lose_copied_records_prevents_a_promotion_until_the_loss_is_accept
 
 #[test]
 fn an_event_that_loses_no_copied_record_sets_no_mark() {
-    let events: [Event; 5] = [
+    let events: [Event; 6] = [
         |site| restart_copy(site, LogState::Intact),
+        |site| restart_copy(site, LogState::MaybeTruncated),
         |site| assert_eq!(site.sync(vec![source("orders", 3), source("bills", 1)], None), []),
         |site| {
             let local = site.create_local("local");
@@ -140,6 +140,42 @@ fn an_event_that_loses_no_copied_record_sets_no_mark() {
         event(&mut site);
         assert_eq!(find_loss(&site), None, "row {row}");
     }
+}
+
+#[test]
+fn a_filter_that_may_select_more_topics_marks_the_mirror() {
+    let select = |site: &mut Site, [include, exclude]: [&str; 2]| {
+        let split = |patterns: &str| patterns.split_whitespace().map(str::to_owned).collect::<Vec<String>>();
+        let topics = NameFilter { include: split(include), exclude: split(exclude) };
+        site.repeat(&site.alter(MirrorSpec { topics, ..spec() }));
+    };
+
+    // Each row has the included and the excluded patterns, before and after the change.
+    for (old, new, is_wider) in [
+        (["a", ""], ["a b", ""], true),
+        (["a", ""], ["", ""], true),
+        (["", "a b"], ["", "a"], true),
+        (["a b", ""], ["b", "c"], false),
+        (["", "a"], ["b", "a"], false),
+    ] {
+        let mut site = Site::new();
+        select(&mut site, old);
+        site.repeat(&clear(&site));
+        select(&mut site, new);
+        assert_eq!(site.run(&site.force(&[site.orders], true)).is_err(), is_wider, "{old:?} to {new:?}");
+    }
+}
+
+#[test]
+fn a_copy_whose_name_was_in_use_here_marks_the_mirror() {
+    let mut site = Site::new();
+    let local = site.create_local("bills");
+    site.delete(local);
+    assert_eq!(site.sync(vec![source("bills", 1)], None), []);
+    let forced = site.force(&[site.orders, site.id("bills")], true);
+    assert_eq!(site.run(&forced), Err(RejectionCode::PolicyViolation));
+    site.repeat(&clear(&site));
+    site.repeat(&forced);
 }
 
 #[test]

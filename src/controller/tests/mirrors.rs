@@ -114,7 +114,7 @@ impl Site {
         Command::PromoteMirror { mirror: self.mirror, topics, is_whole, checked_revision: None, accepts_loss: true }
     }
 
-    fn alter(&self, spec: MirrorSpec) -> Command {
+    pub fn alter(&self, spec: MirrorSpec) -> Command {
         Command::AlterMirror { mirror: self.mirror, spec, revision: self.revision() }
     }
 
@@ -157,7 +157,7 @@ impl Site {
     }
 }
 
-fn spec() -> MirrorSpec {
+pub(super) fn spec() -> MirrorSpec {
     let filter =
         |include: &str, exclude: &str| NameFilter { include: vec![include.into()], exclude: vec![exclude.into()] };
     MirrorSpec {

@@ -196,6 +196,14 @@ fn a_checkpoint_needs_every_partition_that_may_have_output() {
             None,
         ),
         (
+            "a new topic whose name only collides with one here",
+            |it| {
+                create_topic(&mut it.image, OTHER, "new_1");
+                it.list_later("new.1", Some(listed(OTHER)));
+            },
+            Some("sync: topic new.1 has yet to be created"),
+        ),
+        (
             "a topic that was promoted and deleted here",
             |it| {
                 it.apply(MirrorRecord::NamePromoted { mirror: MIRROR, source_name: "new".into() });
@@ -284,6 +292,18 @@ fn only_a_checkpoint_that_was_read_after_a_loss_and_has_its_topics_repairs_it() 
         let repaired = rules::find_repaired_loss(&it.checkpoint, &it.image, &it.mirror);
         assert_eq!(repaired, is_repaired.then_some(MetadataIndex(7)), "{seen:?}, {lost}, {left_out:?}");
     }
+}
+
+#[test]
+fn a_checkpoint_that_was_read_with_an_outdated_filter_clears_no_mark() {
+    // The coordinator's task learns of the new filter later than its broker's image does.
+    let mut it = Fixture::new();
+    let mut altered = it.mirror.clone();
+    altered.spec.topics.include.push("new".to_owned());
+    it.apply(MirrorRecord::Set(Arc::new(altered)));
+    it.apply(MirrorRecord::LossChanged { mirror: MIRROR, loss: Some(LocalLoss::default()) });
+    it.checkpoint.loss_index = Some(LocalLoss::default().index);
+    assert_eq!(rules::find_repaired_loss(&it.checkpoint, &it.image, &it.mirror), None);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::link::Link;
 use super::topics::{ORDERS, append, assert_read_only, commit, read_commit, wait_for_copy};
-use super::{SETTINGS, run, run_mirror, wait_for_status, wait_until_caught_up};
+use super::{SETTINGS, promote_with, run, run_mirror, wait_for_status, wait_until_caught_up};
 use crate::clients::create_topic;
 use crate::cluster::Cluster;
 use crate::process::poll_until;
@@ -49,4 +49,35 @@ fn a_forced_promotion_is_refused_until_a_deleted_copy_has_caught_up_again() {
     run_mirror(&target, "delete", "--delete-topics --yes").ok();
     run(&target, &format!("topic restore {ORDERS}")).assert_fails(REFUSED, "cannot return to its mirror");
     run(&target, &format!("topic restore {ORDERS} --accept-loss --dry-run")).ok();
+}
+
+#[test]
+fn a_forced_promotion_waits_for_the_leaders_and_needs_no_consent_after_all_nodes_were_killed() {
+    let mut source = Cluster::start(1, &SETTINGS);
+    create_topic(&source.client(), ORDERS, (4, 1), &[]);
+    append(&source, ORDERS, "first");
+
+    // The second node has the only replica of some partitions, and the controller does not depend on it.
+    let mut target = Cluster::new(2, &[&SETTINGS[..], &["default.replication.factor=1"]].concat());
+    target.set_only_seed(1);
+    target.configure(2, &["process.roles=broker"]);
+    target.launch(1);
+    target.launch(2);
+    target.wait_all_ready();
+    run_mirror(&target, "create", &format!("--from {}", source.bootstrap())).ok();
+    wait_until_caught_up(&target);
+    source.kill(1);
+
+    // Only the election after its return will show whether the node has lost records.
+    target.kill(2);
+    let reason = "has no leader that responds";
+    let attempt = || run_mirror(&target, "promote", "--force --timeout 1 --yes");
+    let outcome = poll_until("the promotion is checked", attempt, |it| it.code == Some(0) || it.err.contains(reason));
+    outcome.assert_fails(REFUSED, reason);
+
+    target.kill(1);
+    target.launch(1);
+    target.launch(2);
+    target.wait_all_ready();
+    promote_with(&target, 2, "--force --yes");
 }

@@ -3,7 +3,7 @@
 //! - `standby.rs`: a Dohle source, with planned, reversed and forced promotions.
 //! - `bad_source.rs`: a source that sends invalid batches, truncates a log or recreates a topic.
 //! - `dead_letters.rs`: a share group whose dead letters wait for a promotion.
-//! - `local_loss.rs`: a copy that is deleted before a forced promotion.
+//! - `local_loss.rs`: a copy that is deleted, and nodes that are killed, before a forced promotion.
 //! - `rate_limit.rs`: the size, the progress and the lag of a first copy that is held back.
 //! - `stale_metadata.rs`: a broker that cannot know whether its mirror has been promoted.
 //! - `from_kafka.rs`: Apache Kafka as the source, and the offline route through `dohle stray adopt`.

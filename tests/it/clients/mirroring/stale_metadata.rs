@@ -10,7 +10,7 @@ use dohle::kafka_wire::messages::write_txn_markers::{
 };
 
 use super::topics::{ORDERS, append, commit};
-use super::{MIRROR, SETTINGS};
+use super::{MIRROR, SETTINGS, wait_for_status};
 use crate::clients::create_topic;
 use crate::cluster::Cluster;
 use crate::kafka_api::WireClient;
@@ -71,4 +71,9 @@ fn a_rejection_is_final_only_if_a_controller_confirms_the_mirror() {
     assert!(codes.iter().all(|code| code.is_retriable()), "{codes:?}");
     let outcome = shell(&target, BROKER, &trim);
     assert!(outcome.code != Some(0) && !outcome.err.contains("belongs to a mirror"), "{outcome:?}");
+
+    // Nor can it rule out that the leaders which it knows have been replaced by ones that lack records.
+    wait_for_status(&target, BROKER, "the offsets wait for a controller", |status| {
+        status["offsets_held_back_by"].as_str().is_some_and(|reason| reason.contains("active controller"))
+    });
 }
