@@ -5,9 +5,15 @@
 //! output later, an application that starts here skips input, until the mirror has copied the output again.
 //!
 //! [`mark`] inspects the records of every command, so no command has to know about mirrors. The end of a committed log
-//! moves back only if its topic is deleted or restored, or if a partition gets a new unclean epoch. Every election of a
-//! log that is not known to be intact starts one, and so does an adoption of strays. A recovery of the metadata does
-//! not pass through the controller, so `metadata/recovery.rs` sets the mark itself.
+//! moves back only if its topic is deleted or restored, in an unclean election, or in an adoption of strays. A recovery
+//! of the metadata does not pass through the controller, so `metadata/recovery.rs` sets the mark itself.
+//!
+//! An election that has compared enough logs without a sign of loss is as safe as `acks=all` (step 2 of
+//! `election_rule.rs`). It sets no mark, because it follows whenever the processes of all replicas were killed.
+//!
+//! The output is also missing if the earlier checkpoints have left its topic out, so the mirror is marked when such a
+//! topic joins it. A topic that is new at the source has no output for them. One that the source has hidden from the
+//! mirror looks the same as a new one.
 //!
 //! The loss of a prefix sets no mark, because no mirror copies a prefix again. Retention drops one, and so does
 //! switching tiering off.
@@ -19,8 +25,8 @@ use super::draft::Draft;
 use super::{Rejection, RejectionCode};
 use crate::base::ids::{MetadataIndex, MirrorId, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
-use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorRecord};
-use crate::metadata::partitions::PartitionState;
+use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorPhase, MirrorRecord};
+use crate::metadata::partitions::{LeaderRecovery, PartitionState};
 use crate::metadata::{Image, MetadataRecord};
 
 /// Marks the mirrors whose copies may have lost records by what the draft has changed since `before`.
@@ -39,6 +45,9 @@ pub(super) fn mark(draft: &mut Draft<'_>, before: &Image) {
             damaged.entry(link.mirror).or_default().insert(Arc::clone(&link.source_name));
         }
     }
+    for mirror in draft.records().iter().filter_map(|record| find_widened(before, record)) {
+        damaged.entry(mirror).or_default();
+    }
 
     for (mirror, names) in damaged {
         let loss = Some(LocalLoss::extend(after.local_loss(mirror), draft.env.index, names));
@@ -50,7 +59,10 @@ pub(super) fn mark(draft: &mut Draft<'_>, before: &Image) {
 fn find_damaged(before: &Image, record: &MetadataRecord) -> Option<TopicId> {
     let is_unclean = |topic: TopicId, index: PartitionIndex, state: &PartitionState| {
         let old = before.topics().get(topic).and_then(|topic| topic.partition(index));
-        state.unclean_epoch != old.and_then(|old| old.state.unclean_epoch)
+        let has_new_epoch = state.unclean_epoch != old.and_then(|old| old.state.unclean_epoch);
+
+        // An election that has compared logs starts an unclean epoch too, but no leader recovery.
+        has_new_epoch && state.recovery == LeaderRecovery::Recovering
     };
     match record {
         // A restored copy lacks what was copied after its deletion.
@@ -65,6 +77,23 @@ fn find_damaged(before: &Image, record: &MetadataRecord) -> Option<TopicId> {
         }
         MetadataRecord::PartitionsCreated { topic, partitions, .. } => {
             partitions.iter().any(|partition| partition.state.unclean_epoch.is_some()).then_some(*topic)
+        }
+        _ => None,
+    }
+}
+
+/// Returns the mirror that may gain a topic by `record` which its earlier checkpoints have left out.
+fn find_widened(before: &Image, record: &MetadataRecord) -> Option<MirrorId> {
+    let MetadataRecord::Mirror(record) = record else { return None };
+    match record {
+        MirrorRecord::Set(mirror) if !mirror.is_promoted => {
+            let old = before.mirrors().get(mirror.id)?;
+            mirror.spec.topics.may_select_more_than(&old.spec.topics).then_some(mirror.id)
+        }
+        // A checkpoint does not wait for a topic while another one has its name here.
+        MirrorRecord::TopicLinked { topic, mirror, source_name, phase: MirrorPhase::Copying, .. } => {
+            let is_new = before.mirrors().topic(*topic).is_none();
+            (is_new && !before.past_names().holders_since(*topic, source_name).is_empty()).then_some(*mirror)
         }
         _ => None,
     }

@@ -81,7 +81,7 @@ pub struct Mirror {
 pub struct LocalLoss {
     /// The index of the latest event, which identifies the mark.
     pub index: MetadataIndex,
-    /// The names of the affected topics.
+    /// The names of the topics that may have lost records. A topic that has only joined the mirror is not listed.
     pub topics: BTreeSet<Arc<str>>,
     /// Whether `topics` has left any out.
     pub has_more_topics: bool,
@@ -116,13 +116,12 @@ impl LocalLoss {
 
 impl fmt::Display for LocalLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("this cluster may have lost copied records")?;
         let names: Vec<&str> = self.topics.iter().map(|name| &**name).collect();
         let others = if self.has_more_topics { " and others" } else { "" };
         match names.as_slice() {
-            [] => Ok(()),
-            [name] => write!(f, " of topic {name}{others}"),
-            _ => write!(f, " of topics {}{others}", names.join(", ")),
+            [] => f.write_str("this cluster may lack records of topics that were added to the mirror"),
+            [name] => write!(f, "this cluster may have lost copied records of topic {name}{others}"),
+            _ => write!(f, "this cluster may have lost copied records of topics {}{others}", names.join(", ")),
         }
     }
 }
@@ -155,6 +154,21 @@ impl MirrorSpec {
 pub struct NameFilter {
     pub include: Vec<String>,
     pub exclude: Vec<String>,
+}
+
+impl NameFilter {
+    /// Returns false only if `other` selects every name that this filter does. It compares the patterns as text.
+    pub(crate) fn may_select_more_than(&self, other: &Self) -> bool {
+        let is_subset = |part: &[String], all: &[String]| {
+            let all: BTreeSet<&String> = all.iter().collect();
+            part.iter().all(|pattern| all.contains(pattern))
+        };
+
+        // An empty list of inclusions includes every name.
+        let has_fewer_inclusions = !self.include.is_empty() && is_subset(&self.include, &other.include);
+        let includes_no_more = other.include.is_empty() || has_fewer_inclusions;
+        !(includes_no_more && is_subset(&other.exclude, &self.exclude))
+    }
 }
 
 /// The settings of the client that connects to the source, or `None` if they have been removed.

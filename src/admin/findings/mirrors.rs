@@ -123,12 +123,15 @@ fn find_old_offsets(status: &MirrorStatus) -> Option<Finding> {
 fn find_local_loss(status: &MirrorStatus) -> Option<Finding> {
     let loss = status.local_loss.as_ref().filter(|_| !status.is_promoted)?;
     let sentence = format!(
-        "This cluster may have lost records that mirror {} had copied. Until the mirror has caught up again, an \
-         application could skip input after a failover.",
+        "This cluster may lack output for the group offsets that mirror {} has copied. Until the mirror has caught up \
+         again, an application could skip input after a failover.",
         status.name
     );
     let finding = new_finding(Id::MirrorLocalLoss, status, sentence)
         .with_hint("let the mirror catch up. Until then, a forced promotion needs --accept-loss");
+    if loss.topics.is_empty() {
+        return Some(finding);
+    }
     let others = if loss.has_more_topics { " and others" } else { "" };
     Some(with_free_text(finding, "topics", &format!("{}{others}", loss.topics.join(", "))))
 }

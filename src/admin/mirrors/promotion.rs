@@ -1,7 +1,7 @@
 //! Decides which topics a promotion covers, and whether a planned one may go ahead (M7).
 //!
-//! The mirror's coordinator compares both clusters, because it alone copies the group offsets. A forced promotion uses
-//! only the metadata, so it works while the source and the coordinator are down.
+//! The mirror's coordinator compares both clusters, because it alone copies the group offsets. A forced promotion needs
+//! only the metadata and the leaders here, so it works while the source and the coordinator are down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use crate::admin::handle::NodeHandle;
-use crate::admin::mirror_status::{decode_topic_id, list_topics};
+use crate::admin::mirror_status::{Observation, decode_topic_id, list_topics, observe};
 use crate::base::counts::count_of;
 use crate::base::ids::TopicId;
 use crate::base::quote::{excerpt, shorten};
@@ -27,7 +27,7 @@ use crate::metadata::mirror_codec::encode_id;
 use crate::metadata::mirrors::{Mirror, MirrorPhase};
 use crate::server::mirror::{call_peer, find_coordinator};
 
-/// How often the check looks for the coordinator while that is moving or starting.
+/// How often a check looks for the coordinator or a leader while that is moving or starting.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The most obstacles that an error lists, and the length of each. The message of a status travels in a header.
@@ -82,7 +82,10 @@ pub(super) async fn prepare(
         check_topics(&image, &known, &selection.pending, &reply.ends)?;
         check_ends(&image, &selection.pending, &reply.ends, &request.demoted_ends)?;
         warnings = reply.warnings;
+    } else if !request.accept_loss {
+        Box::pin(wait_for_leaders(node, &mirror, &selection.pending, request.timeout_ms)).await?;
     }
+
     // Without that consent, the controller refuses the promotion of a marked mirror.
     if let Some(loss) = image.mirrors().local_loss(mirror.id).filter(|_| request.accept_loss) {
         warnings.push(format!("{loss}, so move the groups back with `dohle group reset` before they start"));
@@ -101,6 +104,52 @@ pub(super) async fn prepare(
         accepts_loss: request.accept_loss,
     };
     Ok(Promotion { command: Some(command), topics: selection.names, warnings })
+}
+
+/// Fails unless every partition of the copies among `topics` has a leader that responds.
+///
+/// A loss marks the mirror only at the next election, which could follow the promotion. A leader that responds has all
+/// committed records, so any loss without a mark happens after this check, as it could to any other topic.
+async fn wait_for_leaders(
+    node: &NodeHandle,
+    mirror: &Mirror,
+    topics: &[TopicId],
+    timeout_ms: u64,
+) -> Result<(), Status> {
+    let state = node.state()?;
+    let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(MAX_PROMOTION_WAIT);
+    loop {
+        let image = node.image()?;
+        let mut observations = Box::pin(observe(state, Arc::clone(&image), vec![mirror.clone()])).await;
+        let observation = observations.remove(&mirror.id).unwrap_or_default();
+        let Some(partition) = find_silent_partition(&image, topics, &observation) else { return Ok(()) };
+        if Instant::now() + RETRY_INTERVAL >= deadline {
+            let message = format!(
+                "mirror {} was not promoted, because partition {partition} has no leader that responds. It may have \
+                 lost copied records, so an application could skip input",
+                mirror.name
+            );
+            let hints = [
+                "run `dohle status`, and try again when the partition has a leader",
+                "to promote now, add --accept-loss, and then move the groups back with `dohle group reset`",
+            ];
+            return Err(Status::failed_precondition(join_hints(message, hints)));
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+/// Returns the name of a partition that is being copied, and whose current leader has not reported.
+fn find_silent_partition(image: &Image, topics: &[TopicId], observation: &Observation) -> Option<String> {
+    let is_copy = |id: TopicId| image.mirrors().topic(id).is_some_and(|link| link.phase == MirrorPhase::Copying);
+    for topic in topics.iter().filter_map(|id| image.topics().get(*id)).filter(|topic| is_copy(topic.id)) {
+        for (index, partition) in topic.partitions() {
+            if !observation.leaders.contains_key(&(topic.id, index, partition.state.leader_epoch)) {
+                return Some(format!("{}-{index}", topic.name));
+            }
+        }
+    }
+    None
 }
 
 /// Warns of records that neither cluster has. Refusing the promotion would not bring them back.
@@ -278,6 +327,19 @@ mod tests {
         assert!(check_topics(&image, &[], &[ORDERS], &checked).is_ok());
         assert!(check_topics(&image, &[ORDERS], &[ORDERS], &[]).is_ok());
         assert!(check_topics(&Image::default(), &[ORDERS], &[], &checked).is_err());
+    }
+
+    #[test]
+    fn a_forced_promotion_needs_the_leader_of_each_copied_partition() {
+        let mut fixture = Fixture::new();
+        let find = |fixture: &Fixture| find_silent_partition(&fixture.image, &[ORDERS], &fixture.observation);
+        assert_eq!(find(&fixture), None);
+        fixture.observation.leaders.pop_last();
+        assert_eq!(find(&fixture).as_deref(), Some("orders-1"));
+
+        // The records and the offsets of a demoted topic are this cluster's own.
+        fixture.link(MirrorPhase::Demoting);
+        assert_eq!(find(&fixture), None);
     }
 
     #[test]

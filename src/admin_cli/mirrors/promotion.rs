@@ -165,10 +165,11 @@ async fn fetch_forced_warnings(args: &PromoteArgs, admin: &AdminClient) -> Resul
         topics: args.topics.clone(),
         force: true,
         accept_loss: args.accept_loss,
+        timeout_ms: to_millis(args.time_limit()),
         validate_only: true,
         ..Default::default()
     };
-    let reply = admin.call(new_client(admin).promote(request)).await?;
+    let reply = admin.call_slow(args.time_limit() + PROMOTION_CHECK_MARGIN, new_client(admin).promote(request)).await?;
     let mut lines = String::new();
     for warning in &reply.warnings {
         lines += &format!("\n  Note that {}.", printable(warning));

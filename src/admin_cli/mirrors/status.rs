@@ -314,10 +314,10 @@ fn format_problems(status: &MirrorStatus) -> Vec<String> {
 }
 
 fn format_local_loss(status: &MirrorStatus, loss: &MirrorLoss) -> String {
-    let topics = match (printable(&loss.topics.join(", ")), loss.has_more_topics) {
-        (names, _) if names.is_empty() => "some topics".to_owned(),
-        (names, true) => format!("{names} and others"),
-        (names, false) => names,
+    let problem = match (printable(&loss.topics.join(", ")), loss.has_more_topics) {
+        (names, _) if names.is_empty() => "lack records of some topics".to_owned(),
+        (names, true) => format!("have lost copied records of {names} and others"),
+        (names, false) => format!("have lost copied records of {names}"),
     };
     let hint = if status.is_promoted {
         "unless you have done so, move the groups back with `dohle group reset`"
@@ -325,8 +325,7 @@ fn format_local_loss(status: &MirrorStatus, loss: &MirrorLoss) -> String {
         "until the mirror has caught up again, a forced promotion needs --accept-loss"
     };
     format!(
-        "warning: this cluster may have lost copied records of {topics}, and any copied group offsets may stand for \
-         that output\nhint: {hint}\n"
+        "warning: this cluster may {problem}, and any copied group offsets may stand for that output\nhint: {hint}\n"
     )
 }
 

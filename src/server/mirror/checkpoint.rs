@@ -214,6 +214,10 @@ impl Checkpoints {
         first: &mut Option<Checkpoint>,
     ) -> Result<PromotionCheck, HintedError> {
         while let Some(Applied { checkpoint, copies, outcomes }) = Box::pin(self.run_round(round)).await? {
+            // This checkpoint may be older than the mark. The next attempt reads one that can clear it.
+            if let Some(rejection) = promotion::find_mark(&round.broker.image(), round.mirror) {
+                return Ok(rejection);
+            }
             let earlier = first.take();
             let Some(second) = Box::pin(self.take(round, Some(topics))).await? else { break };
             let check = promotion::compare(&checkpoint, &second, &copies, &outcomes, topics);
@@ -238,6 +242,14 @@ impl Checkpoints {
         self.brokers.connect(round.source).await?;
         if self.pending.is_none() {
             self.pending = Box::pin(self.take(round, None)).await?;
+        }
+
+        // A leader that was replaced before the reading may go on copying records which its successor lacks. Only
+        // metadata from after the reading is sure to show that.
+        if self.pending.is_some() && !Box::pin(round.broker.sync_metadata()).await {
+            let reason = "the mirror's coordinator cannot reach the active controller; run `dohle status`";
+            self.status.held_back_by = Some(reason.to_owned());
+            return Ok(None);
         }
 
         // The first attempt may only obtain current tickets. They may be used only after another check of the leaders.

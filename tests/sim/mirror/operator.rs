@@ -278,7 +278,7 @@ pub async fn wait_until_promotable(mirroring: &Mirroring, topics: &[TopicId]) {
     }
 }
 
-/// Returns whether the mirror is marked. Crashes and recoveries mark it, although none of them loses a copied record.
+/// Returns whether the mirror is marked. Power failures and recoveries mark it, although they lose no copied record.
 /// The operator therefore accepts the loss, and the checks still apply.
 pub fn has_local_loss(image: &Image) -> bool {
     image.mirrors().iter().any(|mirror| image.mirrors().local_loss(mirror.id).is_some())

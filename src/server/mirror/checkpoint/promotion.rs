@@ -83,6 +83,12 @@ pub(super) fn find_lasting_obstacles(image: &Image, mirror: &Mirror, chosen: &[T
     (!obstacles.is_empty()).then(|| PromotionCheck { obstacles, ..PromotionCheck::default() })
 }
 
+/// Returns a rejection while the mirror is marked, because the controller would refuse the promotion.
+pub(super) fn find_mark(image: &Image, mirror: &Mirror) -> Option<PromotionCheck> {
+    let loss = image.mirrors().local_loss(mirror.id)?;
+    Some(PromotionCheck::refuse(format!("{loss}; wait until the mirror has copied them")))
+}
+
 /// Compares a checkpoint that was applied, with these `copies` and `outcomes`, with a `second` reading after that.
 pub(super) fn compare(
     applied: &Checkpoint,

@@ -86,8 +86,9 @@ pub(super) fn find_hold(
             }
             continue;
         }
-        let is_left_out =
-            image.mirrors().was_promoted(mirror.id, name) || image.topics().find_colliding(name).is_some();
+
+        // The controller marks the mirror if it later copies a topic whose name has been in use here.
+        let is_left_out = image.mirrors().was_promoted(mirror.id, name) || image.topics().named(name).is_some();
         if !names.contains(name) && !is_left_out {
             return sync(format!(
                 "topic {} has yet to be created here; if `dohle mirror status` reports that it cannot be, exclude it \
@@ -176,8 +177,14 @@ fn find_lag(partition: &TopicPartition, end: Offset, position: Option<&MirrorPos
 ///
 /// Its ends must have been read after the loss. They are then at least those of every earlier checkpoint. So it also
 /// covers the groups that it no longer contains, and offsets that another coordinator has stored or is still storing.
+/// A coordinator that reads later ends confirms its metadata after that, so it trusts no leader from before the loss.
 pub(super) fn find_repaired_loss(checkpoint: &Checkpoint, image: &Image, mirror: &Mirror) -> Option<MetadataIndex> {
     let loss = image.mirrors().local_loss(mirror.id).filter(|loss| Some(loss.index) == checkpoint.loss_index)?;
+
+    // The mark may be for a wider filter than `mirror` has, because the image can be newer.
+    if !checkpoint.scope.is_within(&Scope::of(image, image.mirrors().get(mirror.id)?)) {
+        return None;
+    }
 
     // A checkpoint does not wait for a topic whose name is in use here. A client can take the name of a deleted copy.
     let copied = checkpoint.scope.names();

@@ -307,6 +307,15 @@ fn a_checkpoint_that_was_read_with_an_outdated_filter_clears_no_mark() {
 }
 
 #[test]
+fn a_mark_makes_a_planned_promotion_wait() {
+    let mut it = Fixture::new();
+    assert_eq!(promotion::find_mark(&it.image, &it.mirror), None);
+    it.apply(MirrorRecord::LossChanged { mirror: MIRROR, loss: Some(LocalLoss::default()) });
+    assert!(promotion::find_mark(&it.image, &it.mirror).is_some(), "the mark should be an obstacle");
+    assert_eq!(promotion::find_lasting_obstacles(&it.image, &it.mirror, &[]), None);
+}
+
+#[test]
 fn a_checkpoint_is_reached_only_by_copied_records_and_markers() {
     let cases: &[Case] = &[
         ("caught up", |_| {}, None),

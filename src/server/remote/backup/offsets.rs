@@ -140,7 +140,7 @@ pub(super) fn combine(
     // The ends here do not cover the offsets of a marked mirror, and a restore would make its copies writable.
     let mirrors = image.mirrors();
     if let Some(mirror) = mirrors.iter().find(|mirror| !mirror.is_promoted && mirrors.local_loss(mirror.id).is_some()) {
-        return Err(HintedError::new(format!("mirror {} has yet to catch up after a loss of records", mirror.name)));
+        return Err(HintedError::new(format!("mirror {} may lack output, and has yet to catch up", mirror.name)));
     }
     for topic in tiered_topics(image) {
         if topic.partitions().any(|(index, _)| !ends.contains_key(&(topic.id, index))) {
