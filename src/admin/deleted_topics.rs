@@ -101,8 +101,14 @@ impl DeletedTopics for DeletedTopicsService {
             Some(Box::pin(self.check_no_positions(&image, &caller, &request, &deleted.topic, search)).await?)
         };
 
-        let command =
-            Command::RestoreTopic { topic, name: new_name.map(str::to_owned), replaced, accepted_losses, condition };
+        let command = Command::RestoreTopic {
+            topic,
+            name: new_name.map(str::to_owned),
+            replaced,
+            accepted_losses,
+            may_promote: is_promotion,
+            condition,
+        };
         if let Err(status) = self.node.submit_or_validate(command, &origin, request.validate_only).await {
             // The controller's message would name a colliding topic, which the caller may not be allowed to see.
             return Err(match status.code() {

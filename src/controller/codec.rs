@@ -78,12 +78,13 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         Command::DeleteTopics(it) => {
             Request::DeleteTopics(proto::DeleteTopics { topics: it.topics.iter().map(encode_topic_ref).collect() })
         }
-        Command::RestoreTopic { topic, name, replaced, accepted_losses, condition } => {
+        Command::RestoreTopic { topic, name, replaced, accepted_losses, may_promote, condition } => {
             Request::RestoreTopic(proto::RestoreTopic {
                 topic_id: id(topic.0),
                 name: name.clone(),
                 replaced_topic_id: replaced.map(|replaced| id(replaced.0)),
                 accepted_losses: accepted_losses.iter().map(|index| index.0).collect(),
+                may_promote: *may_promote,
                 condition: condition.map(encode_restore_condition),
             })
         }
@@ -94,9 +95,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         Command::PurgeTopics { topics } => {
             Request::PurgeTopics(proto::PurgeTopics { topic_ids: topics.iter().map(|topic| id(topic.0)).collect() })
         }
-        Command::CreatePartitions(it) => Request::CreatePartitions(proto::CreatePartitions {
-            topics: it.topics.iter().map(encode_new_partitions).collect(),
-        }),
+        Command::CreatePartitions(it) => Request::CreatePartitions(encode_create_partitions(it)),
         Command::AlterPartitions(it) => Request::AlterPartitions(encode_alter_partitions(it)),
         Command::ElectLeaders(it) => Request::ElectLeaders(encode_elect_leaders(it)),
         Command::AlterReassignments(it) => Request::AlterReassignments(encode_reassignments(it)),
@@ -189,8 +188,9 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
             let replaced = it.replaced_topic_id.as_ref().map(topic).transpose()?;
             let accepted_losses = it.accepted_losses.into_iter().map(PartitionIndex).collect();
             let topic = topic(&it.topic_id)?;
+            let may_promote = it.may_promote;
             let condition = it.condition.map(decode_restore_condition);
-            Command::RestoreTopic { topic, name: it.name, replaced, accepted_losses, condition }
+            Command::RestoreTopic { topic, name: it.name, replaced, accepted_losses, may_promote, condition }
         }
         Request::CancelReplacement(it) => Command::CancelReplacement { topic: topic(&it.topic_id)? },
         Request::DropDeletedCopies(it) => decode_dropped_copies(&it)?,
@@ -516,6 +516,10 @@ fn decode_restore_condition(it: Condition) -> RestoreCondition {
         Condition::NoOtherHolder(_) => RestoreCondition::NoOtherHolder,
         Condition::UnreadPartitions(partitions) => RestoreCondition::StillUnread { partitions },
     }
+}
+
+fn encode_create_partitions(it: &CreatePartitions) -> proto::CreatePartitions {
+    proto::CreatePartitions { topics: it.topics.iter().map(encode_new_partitions).collect() }
 }
 
 fn encode_new_partitions(it: &NewPartitions) -> proto::NewPartitions {

@@ -171,6 +171,7 @@ pub(super) fn restore(
     new_name: Option<&str>,
     replaced: Option<TopicId>,
     accepted_losses: &[PartitionIndex],
+    may_promote: bool,
     condition: Option<RestoreCondition>,
 ) -> Result<(), Rejection> {
     // A repeated request succeeds, because the response to the first one may have been lost.
@@ -201,6 +202,12 @@ pub(super) fn restore(
     if let Some(index) = lost.iter().find(|index| !accepted.contains(*index)) {
         let reason = format!("partition {index} has lost its last complete copy, and that loss was not accepted");
         return Err(RejectionCode::EligibleLeadersNotAvailable.because(reason));
+    }
+
+    // The admin port has checked this too, but the mirror can have been deleted or promoted since.
+    if !may_promote && mirror_guards::is_promoted_by_restore(draft.image(), topic, name) {
+        let reason = format!("topic {old_name} cannot return to its mirror, so restoring it needs --accept-loss");
+        return Err(RejectionCode::PolicyViolation.because(reason));
     }
 
     // If the name has passed to another topic since the request was made, that one stays, and the restore fails.

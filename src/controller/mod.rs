@@ -209,6 +209,8 @@ pub enum Command {
         replaced: Option<TopicId>,
         /// The partitions that may be restored although they have lost their last complete copy.
         accepted_losses: Vec<PartitionIndex>,
+        /// Whether a copy may be restored although it cannot return to its mirror.
+        may_promote: bool,
         /// The assumption of the check for consumers, or `None` if that check was skipped.
         condition: Option<RestoreCondition>,
     },
@@ -476,8 +478,9 @@ fn dispatch_after_bootstrap(draft: &mut Draft<'_>, command: &Command) -> Result<
         Command::PurgeStrays { topic } => strays::purge(draft, *topic).map(|()| Reply::Done),
         Command::CreateTopics(request) => topics::create(draft, request).map(Reply::CreatedTopics),
         Command::DeleteTopics(request) => Ok(Reply::DeletedTopics(topics::delete(draft, request))),
-        Command::RestoreTopic { topic, name, replaced, accepted_losses, condition } => {
-            deleted_topics::restore(draft, *topic, name.as_deref(), *replaced, accepted_losses, *condition)?;
+        Command::RestoreTopic { topic, name, replaced, accepted_losses, may_promote, condition } => {
+            let name = name.as_deref();
+            deleted_topics::restore(draft, *topic, name, *replaced, accepted_losses, *may_promote, *condition)?;
             Ok(Reply::Done)
         }
         Command::CancelReplacement { topic } => {

@@ -90,6 +90,7 @@ fn commands() -> Vec<Command> {
             name: Some("orders".to_owned()),
             replaced: Some(TopicId(Uuid([2; 16]))),
             accepted_losses: vec![PartitionIndex(3)],
+            may_promote: true,
             condition: Some(RestoreCondition::StillUnread { partitions: 4 }),
         },
         Command::CancelReplacement { topic: TopicId(Uuid([2; 16])) },

@@ -235,3 +235,21 @@ fn a_restore_counts_as_a_promotion_if_the_copy_cannot_return_to_its_mirror() {
     site.repeat(&Command::DeleteMirror { mirror: site.mirror, delete_topics: false });
     assert_eq!(is_promoted(&site), [true, true, false]);
 }
+
+#[test]
+fn a_restore_that_was_checked_before_its_mirror_was_deleted_is_refused() {
+    let mut site = Site::new();
+    site.delete(site.orders);
+    let checked = Command::RestoreTopic {
+        topic: site.orders,
+        name: None,
+        replaced: None,
+        accepted_losses: Vec::new(),
+        may_promote: false,
+        condition: None,
+    };
+    site.world.run_ok(checked.clone().dry_run_if(true));
+    site.repeat(&Command::DeleteMirror { mirror: site.mirror, delete_topics: false });
+    assert_eq!(site.run(&checked), Err(RejectionCode::PolicyViolation));
+    site.repeat(&restore(site.orders, None, None));
+}

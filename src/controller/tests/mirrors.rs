@@ -186,7 +186,7 @@ fn with_settings(topic: SourceTopic, settings: &[(&str, &str)]) -> SourceTopic {
 
 pub(super) fn restore(topic: TopicId, name: Option<&str>, replaced: Option<TopicId>) -> Command {
     let name = name.map(str::to_owned);
-    Command::RestoreTopic { topic, name, replaced, accepted_losses: Vec::new(), condition: None }
+    Command::RestoreTopic { topic, name, replaced, accepted_losses: Vec::new(), may_promote: true, condition: None }
 }
 
 fn ended_at(end: i64, is_promoted: bool) -> MirrorProgress {

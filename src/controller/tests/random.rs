@@ -148,7 +148,7 @@ fn restore(rng: &mut Rng, world: &World) -> Command {
     let topic = deleted_topic(rng, world);
     let lost = world.image.restorable().get(topic).map(|it| it.lost_partitions(world.image.nodes()));
     let accepted_losses = lost.unwrap_or_default();
-    Command::RestoreTopic { topic, name: None, replaced: None, accepted_losses, condition: None }
+    Command::RestoreTopic { topic, name: None, replaced: None, accepted_losses, may_promote: false, condition: None }
 }
 
 /// Lets some of the nodes report whose reports an election is waiting for. The others stay silent a little longer, so

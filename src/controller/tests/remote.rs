@@ -473,6 +473,7 @@ fn a_deleted_topic_keeps_its_objects_until_it_is_purged() {
         name: None,
         replaced,
         accepted_losses: vec![],
+        may_promote: false,
         condition: None,
     });
     site.ignore(&late);

@@ -202,8 +202,15 @@ impl ScriptRunner {
         } else {
             args.number("unread").map(|partitions| RestoreCondition::StillUnread { partitions })
         };
-        Command::RestoreTopic { topic, name: name.map(str::to_owned), replaced, accepted_losses, condition }
-            .dry_run_if(args.has("validate-only"))
+        Command::RestoreTopic {
+            topic,
+            name: name.map(str::to_owned),
+            replaced,
+            accepted_losses,
+            may_promote: false,
+            condition,
+        }
+        .dry_run_if(args.has("validate-only"))
     }
 
     fn partition(&self, text: &str) -> (String, PartitionIndex) {

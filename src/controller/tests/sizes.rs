@@ -167,6 +167,7 @@ fn full_metadata_refuses_growth_but_not_failovers_revocations_or_deletions() {
         name: None,
         replaced: None,
         accepted_losses: Vec::new(),
+        may_promote: false,
         condition: None,
     });
 }

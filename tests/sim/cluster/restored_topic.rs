@@ -252,8 +252,14 @@ impl TestTopic<'_> {
         drop(self.submit(Command::CreateTopics(CreateTopics { topics: vec![other] })).await);
         let replaced = self.newest_image().topics().named(ALIAS).map(|topic| topic.id);
         let name = Some(ALIAS.to_owned());
-        let restore =
-            Command::RestoreTopic { topic: self.id, name, replaced, accepted_losses: Vec::new(), condition: None };
+        let restore = Command::RestoreTopic {
+            topic: self.id,
+            name,
+            replaced,
+            accepted_losses: Vec::new(),
+            may_promote: false,
+            condition: None,
+        };
         drop(self.submit(restore).await);
         sleep(Duration::from_millis(*self.rng.pick(&[0, 20, 300]))).await;
         self.delete(self.id).await
@@ -296,6 +302,7 @@ impl TestTopic<'_> {
             name: None,
             replaced: None,
             accepted_losses,
+            may_promote: false,
             condition: None,
         };
         let is_restored = self.submit(restore(Vec::new())).await.is_ok();
@@ -389,6 +396,7 @@ impl TestTopic<'_> {
                 name,
                 replaced: None,
                 accepted_losses: Vec::new(),
+                may_promote: false,
                 condition: None,
             };
             let restored = self.submit(restore).await;

@@ -191,6 +191,7 @@ pub fn topics_are_deleted(cluster: &mut TestCluster<'_>, storage: &Storage) -> O
         name: None,
         replaced: None,
         accepted_losses,
+        may_promote: false,
         condition: None,
     })?;
     cluster.wait_for("the topic is restored", |image| image.topics().named(ORDERS).is_some())?;
