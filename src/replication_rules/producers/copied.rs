@@ -53,7 +53,7 @@ mod tests {
     use crate::base::ids::{ProducerEpoch, ProducerId};
     use crate::base::time::Millis;
     use crate::record::{EndTxnMarker, TransactionMarker, TxnOutcome};
-    use crate::replication_rules::producers::{BatchCheck, BatchInfo, ProducerStamp, Sequence};
+    use crate::replication_rules::producers::{BatchCheck, BatchInfo, ProducerStamp, Rollback, Sequence};
 
     const ID: ProducerId = ProducerId(7);
     const OWN_START: Offset = Offset(2);
@@ -127,6 +127,21 @@ mod tests {
                 assert_eq!(producers.check(&[batch(3, 1, 0)], COMMITTED), BatchCheck::Append);
             }
         }
+    }
+
+    #[test]
+    fn a_local_marker_still_fences_after_a_gap_in_the_log() {
+        for producers in lead_after(&[batch(2, 5, 0), marker(3, 5, 50), batch(6, 5, 1)]) {
+            assert!(!accepts_marker(&producers, 5, 49), "a replaced coordinator can end the next transaction");
+        }
+    }
+
+    #[test]
+    fn truncating_the_marker_of_a_copied_transaction_reopens_it() {
+        let log = [BatchInfo { is_transactional: true, ..batch(0, 0, 0) }, marker(1, 0, -1)];
+        let [mut producers, _] = lead_after(&log);
+        producers.on_high_watermark(COMMITTED);
+        assert_eq!(producers.truncate_to(Offset(1)), Rollback::RebuildNeeded);
     }
 
     #[test]

@@ -267,6 +267,13 @@ fn no_leader_mistakes_a_local_producer_for_a_copied_one() {
     }
 }
 
+/// Makes a replica the leader in `epoch`, after an unclean election in epoch 2.
+fn lead_after_unclean_election(partition: &Arc<Partition>, epoch: i32) {
+    let TargetRole::Lead(mut assignment) = sole_leader(epoch) else { unreachable!() };
+    assignment.unclean_epoch = Some(LeaderEpoch(2));
+    partition.apply_role(&TargetRole::Lead(assignment)).unwrap();
+}
+
 #[test]
 fn an_unclean_leader_finds_the_end_of_its_own_copied_batches() {
     // This log has two copied batches. The one that was promoted had fewer or more, in this epoch or in a later one.
@@ -275,15 +282,23 @@ fn an_unclean_leader_finds_the_end_of_its_own_copied_batches() {
         let copied = vec![at(0, colliding_batch(0, 0)), at(1, colliding_batch(0, 1))];
         leader.append_copied(EPOCH, Offset(0), copied).unwrap();
         promote_at(&leader, promoted_epoch, promoted_end);
-        let lead_in = |epoch: i32| {
-            let TargetRole::Lead(mut assignment) = sole_leader(epoch) else { unreachable!() };
-            assignment.unclean_epoch = Some(LeaderEpoch(2));
-            leader.apply_role(&TargetRole::Lead(assignment)).unwrap();
-        };
 
-        lead_in(2);
+        lead_after_unclean_election(&leader, 2);
         assert_eq!([0, 1].map(|sequence| produce_colliding(&leader, sequence)), [2, 3], "promoted at {promoted_end}");
-        lead_in(3);
+        lead_after_unclean_election(&leader, 3);
         assert_eq!([0, 1].map(|sequence| produce_colliding(&leader, sequence)), [2, 3], "promoted at {promoted_end}");
     }
+}
+
+#[test]
+fn a_leader_keeps_the_local_producers_from_before_the_start_of_its_log() {
+    let (_cluster, leader) = start_alone();
+    leader.append_copied(EPOCH, Offset(0), vec![at(0, colliding_batch(0, 0))]).unwrap();
+    promote_at(&leader, EPOCH.0, 1);
+    lead_after_unclean_election(&leader, 2);
+    assert_eq!(produce_colliding(&leader, 0), 1);
+    assert_eq!(leader.delete_before(None).unwrap().log_start, Offset(2));
+
+    lead_after_unclean_election(&leader, 3);
+    assert_eq!(produce_colliding(&leader, 0), 1, "the retry was stored a second time");
 }
