@@ -33,6 +33,8 @@ pub(super) struct MarkerHistory {
     complete_from: Offset,
     /// The highest producer id whose marker may have been forgotten. New producers mostly get higher ids.
     pub forgotten_to: Option<ProducerId>,
+    /// The offset of the latest marker whose producer has been dropped.
+    last_forgotten: Option<Offset>,
 }
 
 impl MarkerHistory {
@@ -58,6 +60,14 @@ impl MarkerHistory {
         if last != LastMarker::None {
             self.forgotten_to = self.forgotten_to.max(Some(id));
         }
+        if let LastMarker::At(offset) = last {
+            self.last_forgotten = self.last_forgotten.max(Some(offset));
+        }
+    }
+
+    /// Returns whether a dropped producer had a marker at or after `offset`.
+    pub fn has_forgotten_from(&self, offset: Offset) -> bool {
+        self.last_forgotten >= Some(offset)
     }
 
     pub fn may_have_forgotten(&self, id: ProducerId) -> bool {

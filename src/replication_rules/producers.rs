@@ -360,7 +360,8 @@ impl Producers {
 
         // The state in memory is not enough if a truncated marker reopens its transaction, or if the log now ends
         // before the imported snapshot, which includes the effects of truncated batches.
-        let is_known = self.transactions.truncate_to(end) && end >= self.imported_to;
+        let may_reopen = !self.transactions.truncate_to(end) || self.history.has_forgotten_from(end);
+        let is_known = !may_reopen && end >= self.imported_to;
         let mut rollback = if is_known { Rollback::Done } else { Rollback::RebuildNeeded };
 
         // A producer's epoch and next sequence can be rolled back only to a batch that is still in its window. A batch

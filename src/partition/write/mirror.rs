@@ -363,8 +363,11 @@ impl PartitionInner {
             let epochs = self.log.epochs();
             let later = epochs.iter().find(|entry| entry.epoch > promoted.epoch);
             let later_start = later.map_or(self.log.log_end(), |entry| entry.start);
-            let has_promoted_epoch = epochs.iter().any(|entry| entry.epoch == promoted.epoch);
-            own_start = if has_promoted_epoch { own_start.min(later_start) } else { later_start };
+
+            // A log that has only later epochs may just have deleted the promotion, together with local batches.
+            let previous = epochs.iter().rfind(|entry| entry.epoch <= promoted.epoch);
+            let has_missed_epoch = previous.is_some_and(|entry| entry.epoch < promoted.epoch);
+            own_start = if has_missed_epoch { later_start } else { own_start.min(later_start) };
         }
         self.producers.forget_before(own_start);
         self.recount_producers();

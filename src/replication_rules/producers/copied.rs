@@ -39,8 +39,9 @@ impl ProducerState {
             self.last_unsequenced = Some(last_offset);
         }
 
-        // The coordinator epochs of two clusters cannot be compared.
-        if marker.is_none_or(|offset| offset < own_start) {
+        // The coordinator epochs of two clusters cannot be compared. A snapshot lacks the offset of a marker that a gap
+        // follows. A local producer then keeps its epoch, because a replaced coordinator must stay fenced.
+        if marker.unwrap_or(last_offset) < own_start {
             self.coordinator_epoch = -1;
         }
         last_offset >= own_start || self.current_txn_first_offset.is_some()
