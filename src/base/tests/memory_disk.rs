@@ -33,7 +33,10 @@ struct DiskState {
     write_budget: Option<usize>,
     /// The number of bytes at the start of each file that are in the page cache, or `None` if all are.
     cached_bytes: Option<u64>,
+    read_watcher: Option<ReadWatcher>,
 }
+
+type ReadWatcher = Box<dyn Fn(&Path) + Send>;
 
 #[derive(Clone)]
 enum DirChange {
@@ -127,6 +130,11 @@ impl MemoryDisk {
     /// Evicts all but the first `bytes` of each file from the page cache.
     pub(crate) fn set_cached_bytes(&self, bytes: u64) {
         self.state().cached_bytes = Some(bytes);
+    }
+
+    /// Calls `watcher` with the file's path before every read. It must not use this disk.
+    pub(crate) fn watch_reads(&self, watcher: impl Fn(&Path) + Send + 'static) {
+        self.state().read_watcher = Some(Box::new(watcher));
     }
 
     /// Leaves a file as Linux does after a failed sync: its unsynced bytes are readable, but no longer dirty.
@@ -295,6 +303,11 @@ impl Disk for MemoryDisk {
 impl File for MemoryFile {
     fn read_at(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
         let state = self.disk.state();
+        if let Some(watcher) = &state.read_watcher
+            && let Some((path, _)) = state.names.iter().find(|(_, file)| **file == self.file)
+        {
+            watcher(path.as_path());
+        }
         let bytes = &state.files[self.file].bytes;
         let available = bytes.get(position as usize..).unwrap_or_default();
         let read = available.len().min(buffer.len());

@@ -44,6 +44,8 @@ const STREAM: StreamId = StreamId(1);
 /// The end of the remote log, and the leader epoch of its last record.
 const REMOTE_END: Offset = Offset(4);
 const REMOTE_EPOCH: LeaderEpoch = LeaderEpoch(3);
+/// The leader epoch of the records that follow the remote log.
+const TAIL_EPOCH: LeaderEpoch = LeaderEpoch(4);
 /// The current leader epoch.
 const EPOCH: LeaderEpoch = LeaderEpoch(5);
 
@@ -237,6 +239,23 @@ fn diverged_replica() -> Replica {
     Replica::with_records(LeaderEpoch(2), batches(ProducerId(8), 6))
 }
 
+/// Returns a follower that starts at the remote end, has `count` later segments of one record, and no snapshot.
+fn replica_without_snapshots(count: i32) -> Replica {
+    let mut replica = Replica::with_records(REMOTE_EPOCH, batches(PRODUCER, 4));
+    for (number, mut tail) in (0..).zip(batches(ProducerId(8), count)) {
+        let base_offset = REMOTE_END.plus(number);
+        tail.assign(base_offset, TAIL_EPOCH);
+        replica.partition.lock().log.roll(WallMillis(0)).unwrap();
+        let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset };
+        let marks = Watermarks { high_watermark: base_offset.plus(1), log_start: REMOTE_END };
+        replica.partition.on_data(&header, marks, &[tail]).unwrap();
+    }
+    replica.partition.lock().log.remove_snapshots(|_| true).unwrap();
+    replica.partition.flush(|_| {}).unwrap();
+    replica.checkpointed_start = REMOTE_END;
+    replica
+}
+
 #[test]
 fn a_leader_with_an_empty_log_continues_the_remote_log_and_its_producers() {
     let mut replica = Replica::new();
@@ -276,18 +295,8 @@ fn a_crash_before_the_local_start_is_checkpointed_does_not_look_like_a_divergenc
 
 #[test]
 fn a_log_with_records_but_without_snapshots_gets_its_earlier_producers_from_the_store() {
-    const TAIL_EPOCH: LeaderEpoch = LeaderEpoch(4);
     for is_elected in [false, true] {
-        // Rolling the log directly writes no snapshot.
-        let mut replica = Replica::with_records(REMOTE_EPOCH, batches(PRODUCER, 4));
-        replica.partition.lock().log.roll(WallMillis(0)).unwrap();
-        let mut tail = batch(ProducerId(8), 0);
-        tail.assign(REMOTE_END, TAIL_EPOCH);
-        let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset: REMOTE_END };
-        let marks = Watermarks { high_watermark: Offset(5), log_start: REMOTE_END };
-        replica.partition.on_data(&header, marks, &[tail]).unwrap();
-        replica.partition.flush(|_| {}).unwrap();
-        replica.checkpointed_start = REMOTE_END;
+        let mut replica = replica_without_snapshots(1);
 
         // A clean stop must not write a snapshot of the incomplete state.
         replica.recover();
@@ -309,6 +318,35 @@ fn a_log_with_records_but_without_snapshots_gets_its_earlier_producers_from_the_
         assert_eq!(replica.open().unwrap().log_end, Offset(5));
         assert_eq!(replica.producers(), [(PRODUCER, 3), (ProducerId(8), 0)]);
     }
+}
+
+#[test]
+fn a_restore_replays_the_log_without_the_partition_lock() {
+    let mut replica = replica_without_snapshots(2);
+    replica.recover();
+    replica.partition.flush(|_| {}).unwrap();
+
+    let partition = Arc::clone(&replica.partition);
+    replica.disk.watch_reads(move |path| {
+        let is_segment = path.extension().is_some_and(|extension| extension == "log");
+        let is_locked = partition.state.try_lock().is_err();
+        assert!(!(is_segment && is_locked), "{path:?} was read under the lock");
+    });
+    replica.partition.restore_start(&remote_state()).unwrap();
+    assert_eq!(replica.producers(), [(PRODUCER, 3), (ProducerId(8), 1)]);
+}
+
+#[test]
+fn a_replica_needs_no_store_after_it_has_deleted_the_segments_that_had_its_producers() {
+    // A crash can take the snapshot at the start of a segment, and recovery does not write it again.
+    let mut replica = replica_without_snapshots(1);
+    assert!(replica.partition.enforce_retention().unwrap(), "the uploaded segment should be due for deletion");
+    replica.partition.flush(|_| {}).unwrap();
+
+    replica.recover_from(LastShutdown::Crash, Offset(5));
+    replica.lead();
+    assert_eq!(replica.partition.epoch_if_leader(), Some(EPOCH));
+    assert_eq!(replica.producers(), [(PRODUCER, 3), (ProducerId(8), 0)]);
 }
 
 #[test]
