@@ -20,6 +20,7 @@
 //! The caller rebuilds its producer state through a [`ProducerVisitor`].
 
 pub(crate) mod last_copy;
+mod replay;
 pub(crate) mod snapshot;
 
 use std::io;
@@ -27,6 +28,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use self::last_copy::{InvalidTail, LastCopy};
+use self::replay::{ReplayedSegment, SegmentReplay};
 use super::epochs::{EpochRebuilder, EpochStart};
 use super::file_sync::sync_file;
 use super::producer_visitor::ProducerVisitor;
@@ -206,20 +208,8 @@ impl Log {
         }
         for index in self.segment_index(from)..self.segments.len() {
             let view = self.view_at(index, &ReadRequest::all(from))?;
-            let Some((position, _)) = view.find_batch(from)? else { continue };
-
-            // A marker does not record where its transaction began. Only the visitor knows that, so the entries of the
-            // transaction index come from it.
-            let mut scan = BatchScanner::new(Arc::clone(&view.file), position, view.size);
-            let mut aborted = Vec::new();
-            while let Some(header) = scan.ordered_header(view.base..view.next).map_err(LogError::io(&view.path))? {
-                let header = header.map_err(|defect| view.corrupt(scan.position(), defect))?;
-                let marker = scan.marker(&header).map_err(LogError::io(&view.path))?;
-                let marker = marker.map_err(|defect| view.corrupt(scan.position(), defect))?;
-                aborted.extend(visitor.visit_batch(&header, marker));
-                self.since_snapshot += header.size() as u64;
-                scan.skip(&header);
-            }
+            let ReplayedSegment { bytes, mut aborted, .. } = SegmentReplay { view, from }.run(visitor)?;
+            self.since_snapshot += bytes;
 
             // Add the entries that the index lacks. The next recovery checks them again only above the recovery point,
             // so those below it must be written atomically and durably.

@@ -113,6 +113,12 @@ impl Partition {
                     rolled => rolled?,
                 }
             }
+
+            // T6: a log that is left without a snapshot could not lead after a crash while the store is down.
+            if is_tiered && state.log.is_deleting_start_snapshot() {
+                state.write_snapshot();
+                state.request_flush(self, effects);
+            }
             Ok(state.log.has_deletable_segments())
         })
     }

@@ -91,6 +91,17 @@ impl Log {
         self.producers_known_from
     }
 
+    /// Records that the producer state has been rebuilt from the snapshot of a restore.
+    pub(crate) fn mark_producers_known(&mut self) {
+        self.producers_known_from = Offset(0);
+    }
+
+    /// Returns whether segments are due for deletion, and the first one that stays does not start with a snapshot.
+    pub(crate) fn is_deleting_start_snapshot(&self) -> bool {
+        let first_kept = self.segments.get(self.segment_index(self.log_start)).map(Segment::base);
+        self.has_deletable_segments() && first_kept.is_some_and(|base| self.snapshots.binary_search(&base).is_err())
+    }
+
     /// Returns the offset from which producers are replayed if there is no snapshot.
     ///
     /// A follower's log start is usually inside a segment. In a tiered log, the records before it are still visible.

@@ -21,10 +21,11 @@ use tracing::error;
 use super::restart_rules::{self, LocalLog, RestartStep};
 use super::start_state::StartState;
 use crate::base::ids::{LeaderEpoch, Offset};
+use crate::log::{LogError, ProducerVisitor};
 use crate::metadata::remote::RemoteLog;
 use crate::partition::effects::{PartitionEffect, PostUnlock};
 use crate::partition::state::{Partition, PartitionInner, Role};
-use crate::partition::{PartitionError, TargetRole};
+use crate::partition::{PartitionError, ProducerLoader, TargetRole};
 use crate::replication_rules::effect::OpenRequest;
 
 /// The next step of a restart, and the metadata from which it was derived.
@@ -74,13 +75,17 @@ impl Partition {
         self.flush_exclusively(report_failure)?;
         let written = snapshot.write(&start.producers);
 
-        let moment = self.context.moment();
+        // The whole local log follows the snapshot, and the reactors must not wait for the lock while it is read.
+        let mut loader = ProducerLoader::new(self.context.moment());
+        loader.visit_snapshot(start.at, start.producers.clone());
+        let replayed = self.replay_unlocked(start.at, &mut loader);
+
         self.with_state(|state, effects| {
             let mut restored = written.and_then(|()| state.log.finish_restore(&snapshot));
 
             // If the start has passed this offset in the meantime, the replica may have gone on without the state.
             if restored.is_ok() && is_due(state) {
-                restored = state.rebuild_producers(moment);
+                restored = replayed.and_then(|next| state.finish_replay(next, loader));
                 state.recount_producers();
                 state.mark_used(self, effects); // schedules maintenance, which expires idle producers
             }
@@ -91,6 +96,17 @@ impl Partition {
             }
             restored.map_err(PartitionError::from)
         })
+    }
+
+    /// Replays the batches from `from` up to the current end of the log. Returns the offset at which it has stopped.
+    fn replay_unlocked(&self, mut from: Offset, loader: &mut ProducerLoader) -> Result<Offset, LogError> {
+        let end = self.lock().log.log_end();
+        while from < end {
+            let segment = self.lock().log.begin_replay(from)?;
+            let Some(segment) = segment else { break };
+            from = segment.run(loader)?.next;
+        }
+        Ok(from)
     }
 
     /// Returns whether this replica was elected with a log that has other records than the store.
@@ -149,6 +165,16 @@ impl PartitionInner {
         if !std::mem::replace(&mut self.is_restarting, true) {
             effects.push(PartitionEffect::Restart(Arc::clone(partition)));
         }
+    }
+
+    /// Replays the batches that were appended during `replay_unlocked`, and takes the producer state from `loader`.
+    fn finish_replay(&mut self, mut from: Offset, mut loader: ProducerLoader) -> Result<(), LogError> {
+        while let Some(segment) = self.log.begin_replay(from)? {
+            from = segment.run(&mut loader)?.next;
+        }
+        self.replace_producers(loader);
+        self.log.mark_producers_known();
+        Ok(())
     }
 
     fn plan_restart(&self) -> Option<RestartWork> {

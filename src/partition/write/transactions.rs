@@ -17,7 +17,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::base::time::to_millis;
-use crate::log::{LogError, ProducerEntry, ProducerVisitor};
+use crate::log::{ProducerEntry, ProducerVisitor};
 use crate::metadata::mirrors::PartitionWriter;
 use crate::partition::effects::PostUnlock;
 use crate::partition::limits::MAX_PRODUCERS_PER_PARTITION;
@@ -368,24 +368,22 @@ impl PartitionInner {
 
     /// Rolls producer state back after the log was truncated to `end`.
     pub(crate) fn roll_back_producers(&mut self, end: Offset, moment: Moment) {
-        if self.producers.truncate_to(end) == Rollback::RebuildNeeded
-            && let Err(error) = self.rebuild_producers(moment)
-        {
-            self.log.fail(&error); // sequences cannot be validated against incomplete state
+        if self.producers.truncate_to(end) == Rollback::RebuildNeeded {
+            let mut loader = ProducerLoader::new(moment);
+            match self.log.visit_producers(&mut loader) {
+                Ok(()) => self.replace_producers(loader),
+                Err(error) => self.log.fail(&error), // sequences cannot be validated against incomplete state
+            }
         }
         self.recount_producers();
     }
 
-    /// Replaces the producer state with that of the latest snapshot and the batches after it. Blocks on disk I/O.
-    pub(crate) fn rebuild_producers(&mut self, moment: Moment) -> Result<(), LogError> {
-        let mut loader = ProducerLoader::new(moment);
-        self.log.visit_producers(&mut loader)?;
-
+    /// Replaces the producer state with the result of a replay.
+    pub(crate) fn replace_producers(&mut self, loader: ProducerLoader) {
         // The replay treats every marker as uncommitted. Apply the high watermark, or transactions that ended long ago
         // would hold back the last stable offset.
         self.producers = loader.producers;
         self.producers.on_high_watermark(self.role.high_watermark());
-        Ok(())
     }
 }
 
