@@ -98,6 +98,29 @@ fn a_clone_that_runs_alone_cannot_damage_the_original() {
 }
 
 #[test]
+fn a_recovery_does_not_adopt_the_uploads_that_a_claim_has_given_up() {
+    let store = Store::new();
+    let Twins { mut original, mut clone, topic, .. } = Twins::start(&store);
+    let mut cloned_topic = topic.copy_in(&clone);
+    cloned_topic.append(2);
+    cloned_topic.wait_until_tiered();
+    clone.stop(1);
+
+    original.restart(1);
+    wait_for_status(&original, "the original is foreign", |status| status["ownership"] == "foreign");
+    claim(&original, "remote claim --accept-loss --yes");
+    original.stop(1);
+    let recover = format!("quorum recover --yes --data-dir {}", original.data_directory(1).display());
+    let (code, output) = dohle(&original, 1, &recover);
+    assert_eq!(code, Some(0), "{output}");
+
+    // The clone's list ends after the original's log, so adopting it would move the remote end and the local start.
+    original.restart(1);
+    topic.wait_until_tiered();
+    topic.wait_for_start(0);
+}
+
+#[test]
 fn inherited_objects_are_deleted_after_a_claim() {
     let store = Store::new();
     let twins = Twins::start(&store);
