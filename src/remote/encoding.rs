@@ -8,7 +8,7 @@ use super::error::Defect;
 use crate::metadata::remote::Checksum;
 
 /// The largest segment list, summary or producer snapshot. Each is held in memory as a whole.
-const MAX_OBJECT_BYTES: u64 = 64 << 20;
+pub(super) const MAX_OBJECT_BYTES: u64 = 64 << 20;
 
 /// The most items in the lists of one message. An empty item takes two bytes in an object but up to a hundred in
 /// memory, so the size of the object is no useful bound.

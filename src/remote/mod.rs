@@ -9,6 +9,7 @@
 //!    owner/marker                       shows that this is the cluster's directory
 //!    owner/claim-<number>-<token>       shows which copy of the cluster uses it
 //!    owner/conflict-<number>-<token>    left by a copy that has found another one's claim
+//!    owner/takeover-<number>-<token>    the segment lists of the cluster to which an operator gave the directory
 //!    backups/<claim>-<index>-<nonce>    the metadata and the group offsets
 //!    topics/<topic id>/<partition>/
 //!      <index>.<nonce>.list             a segment list, with the checksums of summaries and snapshots
@@ -55,6 +56,9 @@
 //!   to leave its notice. A claim proves *continuity* if a broker is running that is known to belong to the cluster: it
 //!   has run together with another such broker, and has since restarted only in the same place, if at all. A cluster
 //!   that starts from copied files without such a broker, or from recovered metadata, acts as if it had lost.
+//!   Each segment list records the number of its writer's claim. Before an operator claims a foreign directory, the
+//!   cluster writes a *takeover*, which names its current lists and is never deleted. No leader adopts another list
+//!   from before that claim, unless the cluster did not know the topic or had yet to look for the partition's lists.
 //! - **T9.** Only the keeper deletes objects, with an image from before `verified_index`. It deletes only those that no
 //!   later version can name and that the newest backup does not name: those of an older `UploadId` than the
 //!   `RemoteLog`'s that are not in its segment list, and those of a topic whose purge the metadata records. A backup
@@ -79,6 +83,7 @@ mod rate_limiter;
 mod segment_list;
 mod stats;
 mod summary;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod transfers;
@@ -96,4 +101,5 @@ pub use rate_limiter::RateLimiter;
 pub use segment_list::{RemoteSegment, SegmentList};
 pub use stats::{DamagedObject, LastError, Operation, OperationCounts, RemoteCounts, RemoteStats};
 pub use summary::{Block, Summary};
+pub use takeover::Takeovers;
 pub use writer::SegmentWriter;

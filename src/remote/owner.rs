@@ -1,6 +1,6 @@
-//! The objects that show who owns a directory of the store: its marker, claims and conflict notices (T7, T8).
+//! The objects that show who owns a directory of the store: its marker, claims, notices and takeovers (T7, T8).
 //!
-//! Their names say everything, so one listing reads them all.
+//! One listing reads them all, because only a takeover has contents that matter.
 
 use super::bucket::Bucket;
 use super::error::RemoteError;
@@ -9,6 +9,7 @@ use crate::metadata::remote::{Ownership, RemoteStore};
 const OWNER_PREFIX: &str = "owner/";
 const CLAIM_PREFIX: &str = "owner/claim-";
 const CONFLICT_PREFIX: &str = "owner/conflict-";
+const TAKEOVER_PREFIX: &str = "owner/takeover-";
 pub const MARKER_KEY: &str = "owner/marker";
 
 /// The most objects in the listing. The keeper deletes old claims, so there are normally only a few.
@@ -20,6 +21,10 @@ pub fn claim_key(number: u64, token: u64) -> String {
 
 pub fn conflict_key(number: u64, token: u64) -> String {
     numbered_key(CONFLICT_PREFIX, number, token)
+}
+
+pub(super) fn takeover_key(number: u64, token: u64) -> String {
+    numbered_key(TAKEOVER_PREFIX, number, token)
 }
 
 fn numbered_key(prefix: &str, number: u64, token: u64) -> String {
@@ -42,6 +47,8 @@ pub struct OwnerObjects {
     pub claims: Vec<(u64, u64)>,
     /// The same for each conflict notice.
     pub conflicts: Vec<(u64, u64)>,
+    /// The same for each takeover.
+    pub takeovers: Vec<(u64, u64)>,
 }
 
 impl Bucket {
@@ -51,6 +58,7 @@ impl Bucket {
             owner.has_marker |= object.key == MARKER_KEY;
             owner.claims.extend(parse_numbered_key(CLAIM_PREFIX, &object.key));
             owner.conflicts.extend(parse_numbered_key(CONFLICT_PREFIX, &object.key));
+            owner.takeovers.extend(parse_numbered_key(TAKEOVER_PREFIX, &object.key));
         }
         Ok(owner)
     }

@@ -25,6 +25,9 @@ pub struct SegmentList {
     pub version: UploadId,
     /// The epoch of the leader that wrote this list.
     pub leader_epoch: LeaderEpoch,
+    /// The number of the writer's claim, which shows whether the list is older than a takeover (T8). It is 0 for a list
+    /// that a restore has written.
+    pub claim: u64,
     /// The partition's start when this list was written. The metadata may have a later one.
     pub start: Offset,
     /// The leader epochs of the segments' records, oldest first.
@@ -54,6 +57,7 @@ impl SegmentList {
     /// Returns the list that follows `previous`, with an `added` segment and the epochs of its records, if any.
     ///
     /// The start never falls. Every segment that ends at or before it is dropped, so the result may have none.
+    /// The caller sets the claim.
     pub fn next(
         previous: Option<&Self>,
         version: UploadId,
@@ -62,7 +66,7 @@ impl SegmentList {
         added: Option<(RemoteSegment, &[EpochStart])>,
     ) -> Self {
         let start = previous.map_or(start, |previous| previous.start.max(start));
-        let mut list = Self { version, leader_epoch, start, epochs: Vec::new(), segments: Vec::new() };
+        let mut list = Self { version, leader_epoch, claim: 0, start, epochs: Vec::new(), segments: Vec::new() };
 
         if let Some(previous) = previous {
             list.segments.extend(previous.segments.iter().filter(|segment| segment.end > start));
@@ -132,6 +136,7 @@ impl SegmentList {
         let message = proto::SegmentList {
             name: Some(encode_name(key, self.version)),
             leader_epoch: self.leader_epoch.0,
+            claim: self.claim,
             start: self.start.0,
             epochs: self.epochs.iter().map(encode_epoch).collect(),
             segments: self.segments.iter().map(encode_segment).collect(),
@@ -148,6 +153,7 @@ impl SegmentList {
         let list = Self {
             version,
             leader_epoch: LeaderEpoch(message.leader_epoch),
+            claim: message.claim,
             start: Offset(message.start),
             epochs: message.epochs.iter().map(decode_epoch).collect(),
             segments: message.segments.iter().map(decode_segment).collect(),
@@ -176,7 +182,7 @@ impl SegmentList {
     }
 }
 
-fn encode_name((topic, index): PartitionKey, version: UploadId) -> proto::ObjectName {
+pub(super) fn encode_name((topic, index): PartitionKey, version: UploadId) -> proto::ObjectName {
     proto::ObjectName {
         topic_id: Bytes::copy_from_slice(&topic.0.0),
         partition: index.0,

@@ -13,7 +13,7 @@ use crate::base::error::HintedError;
 use crate::base::ids::Offset;
 use crate::controller::RemoteAction;
 use crate::log::EpochStart;
-use crate::metadata::remote::{RemoteLog, UploadId};
+use crate::metadata::remote::{Ownership, RemoteLog, UploadId};
 use crate::partition::find_adoptable_list;
 use crate::remote::{RemoteAccess, RemoteError, RemoteSegment, SegmentList};
 
@@ -130,9 +130,13 @@ impl<'a> Attempt<'a> {
         let key = self.context.key();
         let version = self.id;
         let epoch = self.context.job.leader_epoch;
+
+        // A cluster that has lost the directory has the winner's claim number, which its lists must never carry (T8).
+        let store = self.access.store_state().filter(|store| store.ownership != Ownership::Foreign);
+        let claim = store.ok_or(JobError::Outdated)?.claim.number;
         let write = async move {
             let added = added.as_ref().map(|(segment, epochs)| (*segment, epochs.as_slice()));
-            let list = SegmentList::next(previous.as_deref(), version, epoch, start, added);
+            let list = SegmentList { claim, ..SegmentList::next(previous.as_deref(), version, epoch, start, added) };
             if list.segments.is_empty() {
                 return Err(JobError::Outdated);
             }
@@ -143,6 +147,11 @@ impl<'a> Attempt<'a> {
 
         // T7: if the store was unmounted in the meantime, the objects have gone somewhere else.
         self.check_owner().await?;
+
+        // A takeover since the write has rejected the list, so a recovery would not find it.
+        if self.access.store_state().is_none_or(|store| store.taken_over_at > claim) {
+            return Err(JobError::Outdated);
+        }
         let previous = self.recorded.and_then(|log| log.version);
         let commit = RemoteAction::Commit { previous, version, start: list.start, segments: Some(segments) };
         Ok(Written { list: Arc::new(list), commit })
@@ -198,8 +207,14 @@ mod tests {
             snapshot: Checksum::default(),
         };
         let segments = vec![segment(0), segment(100)];
-        let list =
-            SegmentList { version: id, leader_epoch: LeaderEpoch(0), start: Offset(10), epochs: Vec::new(), segments };
+        let list = SegmentList {
+            version: id,
+            leader_epoch: LeaderEpoch(0),
+            claim: 0,
+            start: Offset(10),
+            epochs: Vec::new(),
+            segments,
+        };
         let starts = [0, 10, 100, 150, 200].map(|local_start| choose_adopted_start(&list, Offset(local_start)).0);
         assert_eq!(starts, [10, 10, 10, 150, 10]);
     }

@@ -1,7 +1,8 @@
 //! Finds a segment list in the store that the metadata has lost, for example in a disaster recovery.
 //!
 //! Nothing shows whether such a list was ever committed, and that does not matter. It names only records that were
-//! committed in the partition (T3), and its objects were written before it (T1).
+//! committed in the partition (T3), and its objects were written before it (T1). The exception is a list
+//! of another copy of the cluster, which a takeover rejects (T8).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,9 @@ use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::EpochStart;
 use crate::metadata::remote::{RemoteLog, RemoteSegments, UploadId};
 use crate::partition::state::Partition;
-use crate::remote::{Bucket, ObjectKind, PartitionKey, RemoteAccess, RemoteError, RemoteObject, SegmentList};
+use crate::remote::{
+    Bucket, ObjectKind, PartitionKey, RemoteAccess, RemoteError, RemoteObject, SegmentList, Takeovers,
+};
 
 /// How many of the newest acceptable lists are compared. Ids order the attempts only roughly, because attempts that
 /// began with the same metadata differ only in a random number.
@@ -48,9 +51,9 @@ pub(crate) async fn find_recovered_list(
     partition: &Arc<Partition>,
 ) -> Result<RecoveredList, RemoteError> {
     let bucket = access.bucket()?;
-    let (objects, history) = survey(&bucket, partition).await?;
+    let (objects, takeovers, history) = survey(&bucket, partition).await?;
     let start = history.start_after_deletion(&objects);
-    let newer = choose_list(&bucket, (partition.topic, partition.index), objects, &history, false).await?;
+    let newer = choose_list(&bucket, (partition.topic, partition.index), objects, takeovers, &history, false).await?;
     Ok(match (newer, start) {
         (Some((list, segments)), _) => RecoveredList::Newer(list, segments),
         (None, Some(start)) => RecoveredList::Deleted { start },
@@ -68,16 +71,20 @@ pub(crate) async fn find_adoptable_list(
     partition: &Arc<Partition>,
 ) -> Result<Option<(SegmentList, RemoteSegments)>, RemoteError> {
     let bucket = access.bucket()?;
-    let (objects, history) = survey(&bucket, partition).await?;
-    choose_list(&bucket, (partition.topic, partition.index), objects, &history, true).await
+    let (objects, takeovers, history) = survey(&bucket, partition).await?;
+    choose_list(&bucket, (partition.topic, partition.index), objects, takeovers, &history, true).await
 }
 
 /// Returns what the store and the replica have of a partition.
-async fn survey(bucket: &Bucket, partition: &Arc<Partition>) -> Result<(Vec<RemoteObject>, LogHistory), RemoteError> {
+async fn survey(
+    bucket: &Bucket,
+    partition: &Arc<Partition>,
+) -> Result<(Vec<RemoteObject>, Takeovers, LogHistory), RemoteError> {
     let objects = bucket.list_partition((partition.topic, partition.index)).await?;
 
     // A directory that is not mounted looks like a store without any list (T7).
-    if !bucket.read_owner().await?.has_marker {
+    let owner = bucket.read_owner().await?;
+    if !owner.has_marker {
         return Err(RemoteError::Unavailable("this broker does not see the cluster's marker object".to_owned()));
     }
 
@@ -85,13 +92,14 @@ async fn survey(bucket: &Bucket, partition: &Arc<Partition>) -> Result<(Vec<Remo
     let worker = partition.export_worker();
     let history = timeout(DISK_TIMEOUT, worker.call(move || LogHistory::of(&replica))).await;
     let history = history.map_err(|_| RemoteError::Unavailable("the partition's disk does not respond".to_owned()))?;
-    Ok((objects, history))
+    Ok((objects, Takeovers::of(&owner), history))
 }
 
 async fn choose_list(
     bucket: &Bucket,
     key: PartitionKey,
     mut objects: Vec<RemoteObject>,
+    mut takeovers: Takeovers,
     history: &LogHistory,
     must_continue: bool,
 ) -> Result<Option<(SegmentList, RemoteSegments)>, RemoteError> {
@@ -101,7 +109,13 @@ async fn choose_list(
 
     let mut best: Option<(SegmentList, RemoteSegments)> = None;
     let mut candidates = 0;
-    for object in objects.iter().rev().take(MAX_READS) {
+    let mut reads = 0;
+    for object in objects.iter().rev() {
+        if reads == MAX_READS {
+            break;
+        }
+        reads += 1;
+
         // An attempt builds on every list that was committed before it began.
         let index = list_version(object).map(|version| version.index);
         let is_superseded = best.as_ref().is_some_and(|(list, _)| Some(list.version.index) > index);
@@ -117,6 +131,10 @@ async fn choose_list(
             }
             read => read?,
         };
+        if takeovers.rejects(bucket, key, &list).await? {
+            reads -= 1; // the lists of another copy must not hide this cluster's, however many they are
+            continue;
+        }
         if !history.accepts(&list, segments.end, must_continue) {
             continue;
         }
@@ -187,10 +205,11 @@ impl LogHistory {
 mod tests {
     use super::*;
     use crate::base::clock::WallMillis;
-    use crate::base::ids::{MetadataIndex, PartitionIndex, TopicId, Uuid};
+    use crate::base::ids::{MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid};
     use crate::base::object_store::tests::MemoryStore;
-    use crate::metadata::remote::Checksum;
-    use crate::remote::{RemoteSegment, object_key};
+    use crate::metadata::remote::{Checksum, RemoteRecord};
+    use crate::metadata::{Image, MetadataRecord};
+    use crate::remote::{RemoteSegment, claim_key, object_key};
 
     fn epochs(entries: &[(i32, i64)]) -> Vec<EpochStart> {
         entries.iter().map(|(epoch, start)| EpochStart { epoch: LeaderEpoch(*epoch), start: Offset(*start) }).collect()
@@ -211,7 +230,14 @@ mod tests {
             snapshot: Checksum::default(),
         };
         let epochs = epochs(&[(1, 20), (3, 60)]);
-        SegmentList { version: id, leader_epoch: LeaderEpoch(3), start: Offset(20), epochs, segments: vec![segment] }
+        SegmentList {
+            version: id,
+            leader_epoch: LeaderEpoch(3),
+            claim: 1,
+            start: Offset(20),
+            epochs,
+            segments: vec![segment],
+        }
     }
 
     fn history(start: i64, end: i64, entries: &[(i32, i64)]) -> LogHistory {
@@ -228,10 +254,74 @@ mod tests {
             bucket.put(&name, bytes::Bytes::from_static(b"no segment list")).await.unwrap();
 
             let objects = bucket.list_partition(key).await.unwrap();
-            let chosen = choose_list(&bucket, key, objects, &history(0, 0, &[]), false).await;
+            let chosen = choose_list(&bucket, key, objects, Takeovers::default(), &history(0, 0, &[]), false).await;
             let adopted = chosen.ok().map(|found| found.map(|(list, _)| list));
             assert_eq!(adopted, is_passed_over.then(|| Some(list())), "index {index}");
         }
+    }
+
+    const KEY: PartitionKey = (TopicId(Uuid([1; 16])), PartitionIndex(0));
+
+    /// Writes a list with this index under this claim, and returns a remote log that names it.
+    async fn write_list(bucket: &Bucket, index: u64, claim: u64) -> RemoteLog {
+        let version = UploadId { index: MetadataIndex(index), nonce: 1 };
+        let written = SegmentList { version, claim, ..list() };
+        let segments = Some(bucket.write_list(KEY, &written).await.unwrap());
+        RemoteLog { version: Some(version), segments, ..RemoteLog::default() }
+    }
+
+    async fn write_takeover(bucket: &Bucket, number: u64, log: RemoteLog) {
+        let mut image = Image::default();
+        let partition =
+            crate::metadata::partitions::Partition { replicas: [NodeId(1)].into(), state: Default::default() };
+        for record in [
+            MetadataRecord::TopicCreated { topic: KEY.0, name: "orders".to_owned() },
+            MetadataRecord::PartitionsCreated { topic: KEY.0, first: KEY.1, partitions: vec![partition] },
+            MetadataRecord::Remote(RemoteRecord::LogsChanged { topic: KEY.0, logs: vec![(KEY.1, Some(log))] }),
+        ] {
+            image.apply(MetadataIndex(1), &record);
+        }
+        bucket.write_takeover(number, 1, &image).await.unwrap();
+    }
+
+    async fn write_claim(bucket: &Bucket, number: u64) {
+        bucket.put(&claim_key(number, 1), bytes::Bytes::from_static(b"claim")).await.unwrap();
+    }
+
+    /// Returns the index of the list that a leader without any metadata adopts.
+    async fn adopt(bucket: &Bucket) -> Result<Option<u64>, RemoteError> {
+        let objects = bucket.list_partition(KEY).await?;
+        let takeovers = Takeovers::of(&bucket.read_owner().await?);
+        let chosen = choose_list(bucket, KEY, objects, takeovers, &history(0, 0, &[]), false).await?;
+        Ok(chosen.map(|(list, _)| list.version.index.0))
+    }
+
+    #[tokio::test]
+    async fn a_list_that_a_takeover_has_given_up_is_not_adopted() {
+        let bucket = Bucket::new(Arc::new(MemoryStore::default()), "cluster", Arc::default());
+        let original = write_list(&bucket, 7, 1).await;
+        let cloned = write_list(&bucket, 50, 1).await;
+        write_takeover(&bucket, 100, original).await;
+        assert_eq!(adopt(&bucket).await, Ok(Some(50)), "the claim has not been written");
+        write_claim(&bucket, 100).await;
+        assert_eq!(adopt(&bucket).await, Ok(Some(7)));
+
+        write_list(&bucket, 60, 2).await;
+        assert_eq!(adopt(&bucket).await, Ok(Some(7)), "a frozen clone has written a list");
+        write_list(&bucket, 8, 100).await;
+        assert_eq!(adopt(&bucket).await, Ok(Some(8)), "the original has uploaded again");
+
+        write_takeover(&bucket, 200, RemoteLog::UNKNOWN).await;
+        write_claim(&bucket, 200).await;
+        assert_eq!(adopt(&bucket).await, Ok(Some(8)), "a recovered cluster has claimed before its search");
+        write_takeover(&bucket, 300, cloned).await;
+        write_claim(&bucket, 300).await;
+        assert_eq!(adopt(&bucket).await, Ok(Some(50)), "the operator has chosen the clone after all");
+
+        let damaged = "owner/takeover-00000000000000000400-0000000000000001";
+        bucket.put(damaged, bytes::Bytes::from_static(b"no takeover")).await.unwrap();
+        write_claim(&bucket, 400).await;
+        assert!(matches!(adopt(&bucket).await, Err(RemoteError::Corrupt { .. })));
     }
 
     #[test]

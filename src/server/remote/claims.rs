@@ -156,7 +156,7 @@ fn generation(number: u64) -> u64 {
 
 /// Returns the number for an operator's claim, or `None` if an object in the store has left none.
 pub(super) fn begin_generation(store: &RemoteStore, owner: &OwnerObjects) -> Option<u64> {
-    let numbers = owner.claims.iter().chain(&owner.conflicts).map(|(number, _)| *number);
+    let numbers = owner.claims.iter().chain(&owner.conflicts).chain(&owner.takeovers).map(|(number, _)| *number);
     let highest = numbers.fold(store.claim.number, u64::max);
     (generation(highest) + 1).checked_mul(GENERATION_SIZE)
 }

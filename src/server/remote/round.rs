@@ -81,7 +81,17 @@ impl Sight {
 pub(super) async fn run_round(
     broker: &Broker,
     bucket: &Bucket,
+    schedule: Option<&mut Schedule>,
+) -> Result<Sight, HintedError> {
+    take_steps(broker, bucket, schedule, false).await
+}
+
+/// Works like [`run_round`], but begins a round at once if `is_urgent` is set.
+async fn take_steps(
+    broker: &Broker,
+    bucket: &Bucket,
     mut schedule: Option<&mut Schedule>,
+    is_urgent: bool,
 ) -> Result<Sight, HintedError> {
     let node = broker.node();
     let mut owner = bucket.read_owner().await?;
@@ -89,7 +99,7 @@ pub(super) async fn run_round(
     for _ in 0..MAX_STEPS {
         let image = broker.image();
         let store = find_store(&image)?.clone();
-        let is_due = schedule.as_mut().is_some_and(|schedule| schedule.is_due(node, &image, &store));
+        let is_due = is_urgent || schedule.as_mut().is_some_and(|schedule| schedule.is_due(node, &image, &store));
         drop(image);
 
         // A round that takes longer than the interval must still end.
@@ -161,8 +171,10 @@ struct PlannedTake {
     bucket: Bucket,
     number: u64,
     has_marker: bool,
-    /// Whether another cluster has claimed the directory, and no round has noticed that yet.
+    /// Whether another cluster may have claimed the directory, and no round has noticed that yet.
     has_unnoticed_loss: bool,
+    /// The metadata whose segment lists a takeover must keep, if one is needed.
+    takeover: Option<Arc<Image>>,
 }
 
 /// Makes the checks of [`take_store`], and changes nothing.
@@ -170,9 +182,13 @@ pub async fn validate_take(broker: &Broker, accepts_loss: bool) -> Result<(), Hi
     plan_take(broker, accepts_loss).await.map(drop)
 }
 
-async fn plan_take(broker: &Broker, accepts_loss: bool) -> Result<PlannedTake, HintedError> {
+fn open_bucket(broker: &Broker) -> Result<Bucket, HintedError> {
     let no_url = || HintedError::new("this node has no object store").with_hint("set dohle.remote.url on every broker");
-    let bucket = broker.remote().ok_or_else(no_url)?.bucket()?;
+    Ok(broker.remote().ok_or_else(no_url)?.bucket()?)
+}
+
+async fn plan_take(broker: &Broker, accepts_loss: bool) -> Result<PlannedTake, HintedError> {
+    let bucket = open_bucket(broker)?;
     let owner = bucket.read_owner().await?;
     let image = broker.image();
     let store = find_store(&image)?;
@@ -182,25 +198,41 @@ async fn plan_take(broker: &Broker, accepts_loss: bool) -> Result<PlannedTake, H
         HintedError::new("an object under owner/ in the store has a number that no claim can exceed")
             .with_hint("delete the claim or conflict notice with the highest number")
     })?;
+
+    // This claim would put the takeover of a failed one into effect, which may be that of another copy.
+    let has_unfinished_takeover = owner.takeovers.iter().any(|(taken, _)| *taken > store.claim.number);
+    let needs_takeover = store.ownership == Ownership::Foreign || has_unfinished_takeover;
+    let takeover = needs_takeover.then(|| Arc::clone(&image));
     let has_unnoticed_loss = store.ownership != Ownership::Foreign && store.is_outbid(&owner.claims);
-    Ok(PlannedTake { bucket, number, has_marker: owner.has_marker, has_unnoticed_loss })
+    Ok(PlannedTake { bucket, number, has_marker: owner.has_marker, has_unnoticed_loss, takeover })
 }
 
 /// Makes this cluster the sole owner of its directory, on an operator's word that no other cluster needs it (T8). The
 /// cluster then deletes unused objects even if it has inherited them. The function also replaces a marker or claims
 /// that were deleted. It may be repeated after any failure.
 pub async fn take_store(broker: &Broker, accepts_loss: bool) -> Result<(), HintedError> {
-    let PlannedTake { bucket, number, has_marker, has_unnoticed_loss } = plan_take(broker, accepts_loss).await?;
+    // Compete for the next number first. If this cluster wins it, no existing copy can win before the claim below. If
+    // it loses, the controller knows that the directory was foreign, so the other cluster's backup is not trusted.
+    let is_foreign = find_store(&broker.image())?.ownership == Ownership::Foreign;
+    if !is_foreign {
+        let bucket = open_bucket(broker)?;
+        Box::pin(take_steps(broker, &bucket, None, true)).await?;
+    }
 
-    // The controller must know that the directory was foreign, or the keeper would trust the other cluster's backup.
+    let PlannedTake { bucket, number, has_marker, has_unnoticed_loss, takeover } =
+        plan_take(broker, accepts_loss).await?;
     if has_unnoticed_loss {
-        Box::pin(run_round(broker, &bucket, None)).await?;
+        return Err(HintedError::new("the store has a claim that this node's metadata does not have yet")
+            .with_hint("run `dohle remote claim` again"));
     }
     if !has_marker {
         bucket.put(MARKER_KEY, OWNER_TEXT.into()).await?;
     }
 
     let token = broker.world().entropy.next_u64();
+    if let Some(image) = takeover {
+        Box::pin(bucket.write_takeover(number, token, &image)).await?;
+    }
     submit(broker, &Command::TakeRemoteStore { node: broker.node(), number, token }, "TakeRemoteStore").await?;
     warn!(event = "remote.store_claimed", number, "an operator claimed the directory in the store for this cluster");
     Box::pin(run_round(broker, &bucket, None)).await?.check()?;

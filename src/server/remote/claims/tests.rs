@@ -25,6 +25,7 @@ impl Directory {
             has_marker: self.has_marker,
             claims: self.claims.iter().copied().collect(),
             conflicts: self.conflicts.iter().copied().collect(),
+            takeovers: Vec::new(),
         }
     }
 

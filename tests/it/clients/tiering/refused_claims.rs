@@ -86,6 +86,18 @@ fn a_claim_is_refused_until_a_missing_segment_list_is_back() {
 }
 
 #[test]
+fn a_claim_first_wins_the_number_for_which_a_clone_would_compete() {
+    let store = Store::new();
+    let cluster = Cluster::start(1, &[store.url_setting().as_str(), "dohle.remote.check.interval.ms=3600000"]);
+    wait_for_status(&cluster, "the only round has ended", |status| status["brokers"][0]["sees_marker"] == true);
+
+    claim(&cluster, "remote claim --yes");
+    let objects = store.list();
+    let is_second_claim = |name: &str| name.starts_with("claim-00000000000000000002-");
+    assert!(objects.iter().any(|path| is_second_claim(file_name(path))), "{objects:?}");
+}
+
+#[test]
 fn a_claim_first_records_a_loss_that_no_round_has_noticed() {
     let store = Store::new();
     let cluster = Cluster::start(1, &[store.url_setting().as_str(), "dohle.remote.check.interval.ms=3600000"]);

@@ -1,0 +1,93 @@
+//! Records which segment lists an operator has chosen by claiming a foreign directory (T8).
+//!
+//! The lists of the other copy of the cluster stay in the store. They have the same offsets and leader epochs as this
+//! cluster's, but other records, so no leader may adopt them. The decision is in the store, because lists are adopted
+//! when the metadata was lost. It names the lists that are kept, because a frozen copy can write another at any time.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::bucket::Bucket;
+use super::encoding::{self, MAX_OBJECT_BYTES, Magic};
+use super::error::RemoteError;
+use super::keys::PartitionKey;
+use super::owner::{OwnerObjects, takeover_key};
+use super::segment_list::{SegmentList, encode_name};
+use crate::base::ids::{MetadataIndex, TopicId};
+use crate::grpc::remote as proto;
+use crate::metadata::Image;
+use crate::metadata::remote::UploadId;
+
+const MAGIC: Magic = *b"DTO1";
+
+/// Completes a name that stands for a whole partition.
+const NO_UPLOAD: UploadId = UploadId { index: MetadataIndex(0), nonce: 0 };
+
+impl Bucket {
+    /// Rejects the lists from before the claim with this number and token, apart from those that `image` names.
+    pub async fn write_takeover(&self, number: u64, token: u64, image: &Image) -> Result<(), RemoteError> {
+        let mut topics: BTreeSet<TopicId> = image.topics().iter().map(|topic| topic.id).collect();
+        topics.extend(image.restorable().iter().map(|deleted| deleted.topic.id));
+
+        let mut takeover = proto::Takeover::default();
+        for (topic, index, log) in image.remote().logs() {
+            topics.insert(topic);
+            if log.is_recovered {
+                takeover.undecided.push(encode_name((topic, index), NO_UPLOAD));
+            } else if let Some(version) = log.version {
+                takeover.kept.push(encode_name((topic, index), version));
+            }
+        }
+        takeover.topics.extend(topics.iter().map(|topic| Bytes::copy_from_slice(&topic.0.0)));
+
+        let object = takeover_key(number, token);
+        let bytes = encoding::encode(MAGIC, &takeover).map_err(|defect| defect.before_writing(&object))?;
+        self.put(&object, bytes).await
+    }
+
+    async fn read_takeover(&self, number: u64, token: u64) -> Result<proto::Takeover, RemoteError> {
+        let object = takeover_key(number, token);
+        let bytes = self.get(&object, 0..MAX_OBJECT_BYTES).await?;
+        encoding::decode(MAGIC, &bytes).map_err(|defect| defect.in_object(&object))
+    }
+}
+
+/// The takeovers of a directory, newest first. Each is read only when a list is older than it.
+#[derive(Default)]
+pub struct Takeovers(Vec<(u64, u64, Option<proto::Takeover>)>);
+
+impl Takeovers {
+    /// Leaves out a takeover whose claim was never written, because the other cluster then still owns the directory.
+    pub fn of(owner: &OwnerObjects) -> Self {
+        let has_taken_effect = |number: u64| owner.claims.iter().any(|(claim, _)| *claim >= number);
+        let effective = owner.takeovers.iter().rev().filter(|(number, _)| has_taken_effect(*number));
+        Self(effective.map(|(number, token)| (*number, *token, None)).collect())
+    }
+
+    /// Returns whether an operator has given `list` up. The newest takeover that decides about its partition counts.
+    /// Fails if a takeover cannot be read, because either guess could be wrong.
+    pub async fn rejects(
+        &mut self,
+        bucket: &Bucket,
+        key: PartitionKey,
+        list: &SegmentList,
+    ) -> Result<bool, RemoteError> {
+        let name = encode_name(key, list.version);
+        let partition = encode_name(key, NO_UPLOAD);
+        for (number, token, loaded) in &mut self.0 {
+            if list.claim >= *number {
+                break;
+            }
+            let takeover = match loaded.take() {
+                Some(takeover) => takeover,
+                None => bucket.read_takeover(*number, *token).await?,
+            };
+            let takeover = loaded.insert(takeover);
+            if takeover.topics.contains(&name.topic_id) && !takeover.undecided.contains(&partition) {
+                return Ok(!takeover.kept.contains(&name));
+            }
+        }
+        Ok(false)
+    }
+}
