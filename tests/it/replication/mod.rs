@@ -402,6 +402,10 @@ fn deleted_records_are_removed_from_all_replicas() {
             .run()
             .expect("the files exist");
         assert!(partition.size() < before / 2, "{} of {before} bytes are left", partition.size());
+
+        // After a crash, an epoch that begins before the first segment would pass for Kafka's tiered storage.
+        let epochs = std::fs::read_to_string(partition.dir().join("leader-epoch-checkpoint")).unwrap();
+        assert!(epochs.lines().nth(2).is_some_and(|first| first.ends_with(" 155")), "{epochs}");
     }
     cluster.broker(1).produce_committed(0, 1, 100);
 
