@@ -129,7 +129,11 @@ impl Partition {
         let mut state = self.lock();
         let start = start.min(state.log.log_start());
         let delay = Duration::from_millis(state.settings.cleanup.delete_delay_ms);
-        Ok((state.log.delete_segments(start)?, delay))
+        let deleted = state.log.delete_segments(start)?;
+
+        // If the file's first epoch began before the first segment, a restart could not confirm an adopted log's start.
+        state.log.store_epochs();
+        Ok((deleted, delay))
     }
 
     /// Returns the topic's `file.delete.delay.ms`.
