@@ -6,6 +6,7 @@
 //! - `faults.rs`: a store that is away or damaged, and a copy of the cluster's disks.
 //! - `clones.rs`: a clone with the same bytes and creation time, which runs while the original is stopped.
 //! - `restore.rs`: `dohle cluster restore`.
+//! - `lost_metadata.rs`: old backups and new clusters, which do not know that a topic was tiered.
 //! - `refused_claims.rs`: the cases in which `dohle remote claim` would lose records.
 //! - `transactions.rs`: a transaction that has lost its markers after some of its records were uploaded.
 //! - `store.rs`, `topic.rs`: the store's files, and a topic whose segments and records are known.
@@ -15,6 +16,7 @@
 mod clones;
 mod faults;
 mod lifecycle;
+mod lost_metadata;
 mod readers;
 mod refused_claims;
 mod replicas;

@@ -1,0 +1,81 @@
+//! Tests of remote records whose topic is not tiered according to the metadata, because newer metadata was lost.
+
+use serde_json::Value;
+
+use super::SETTINGS;
+use super::store::Store;
+use super::topic::{JOBS, SEGMENT_SETTINGS, Topic};
+use super::wait_for_status;
+use crate::accidents::{CLUSTER_ID, delete_metadata};
+use crate::clients::create_topic;
+use crate::cluster::Cluster;
+use crate::health::{dohle, json, json_at, wait_for_output};
+use crate::process::poll_until;
+
+/// Creates the topic without tiering, and returns the path of a backup that has it.
+fn back_up_plain_topic(cluster: &Cluster) -> String {
+    create_topic(&cluster.client(), JOBS, (1, 1), &SEGMENT_SETTINGS);
+    wait_for_output(cluster, 1, &format!("topic describe {JOBS}"), 0, JOBS);
+    let backup = cluster.data_directory(1).join("backup").display().to_string();
+    json(cluster, 1, &format!("metadata backup {backup}"));
+    backup
+}
+
+/// Tiers the topic, restores the backup, and checks that no record is hidden even for a moment.
+fn tier_and_restore(cluster: &mut Cluster, backup: &str) {
+    wait_for_output(cluster, 1, &format!("topic alter {JOBS} --config remote.storage.enable=true"), 0, "");
+    let mut topic = Topic::new(cluster, JOBS);
+    topic.append(3);
+    topic.wait_until_tiered();
+    cluster.stop(1);
+
+    let data = cluster.data_directory(1).display().to_string();
+    let (code, output) = dohle(cluster, 1, &format!("metadata restore {backup} --data-dir {data} --yes"));
+    assert_eq!(code, Some(0), "{output}");
+    cluster.restart(1);
+    topic.assert_readable(0..topic.end());
+    wait_for_status(cluster, "the directory is foreign", |status| status["ownership"] == "foreign");
+    topic.wait_for_start(0);
+}
+
+#[test]
+fn a_backup_from_before_a_topic_was_tiered_hides_no_remote_record() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    wait_for_status(&cluster, "the cluster has a directory", |status| status["ownership"] == "sole");
+    let backup = back_up_plain_topic(&cluster);
+    tier_and_restore(&mut cluster, &backup);
+}
+
+#[test]
+fn a_backup_from_before_the_cluster_had_a_store_hides_no_remote_record() {
+    let store = Store::new();
+    let mut cluster = Cluster::start(1, &SETTINGS);
+    let backup = back_up_plain_topic(&cluster);
+    cluster.stop(1);
+    cluster.configure(1, &[store.url_setting().as_str()]);
+    cluster.restart(1);
+    tier_and_restore(&mut cluster, &backup);
+}
+
+#[test]
+fn a_new_cluster_adopts_a_tiered_topic_only_if_its_remote_records_are_given_up() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    cluster.stop(1);
+    delete_metadata(&cluster, 1);
+    cluster.set_only_seed(1);
+    cluster.restart(1);
+
+    let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
+    let strays = poll_until("the stray is reported", || json_at(cluster.admin(1), "stray list"), is_listed);
+    let id = strays[0]["topic_id"].as_str().unwrap();
+    let adopt = |is_tiered: bool| format!("stray adopt {id} --config remote.storage.enable={is_tiered}");
+    let is_decided = |(code, output): &(Option<i32>, String)| *code == Some(0) || output.contains("has no objects");
+    let (code, output) = poll_until("the adoption is decided", || dohle(&cluster, 1, &adopt(true)), is_decided);
+    assert_ne!(code, Some(0), "{output}");
+
+    wait_for_output(&cluster, 1, &adopt(false), 0, "");
+    topic.wait_for_start(topic.tail());
+}
