@@ -15,9 +15,25 @@ use crate::grpc::admin::{
     TopicSummary,
 };
 use crate::metadata::Image;
+use crate::metadata::configs::{REMOTE_STORAGE_ENABLE, is_true};
+use crate::server::remote::check_stray_objects;
 
 pub(super) struct StraysService {
     pub node: NodeHandle,
+}
+
+impl StraysService {
+    /// Fails if the logs of `topic` lack their first records, and this cluster would not find any in the store.
+    async fn check_remote_records(&self, topic: TopicId) -> Result<(), Status> {
+        let image = self.node.current_image().await?;
+        let lacks_first_records =
+            image.nodes().iter().filter_map(|node| node.strays.get(&topic)).any(|stray| !stray.starts.is_empty());
+        if !lacks_first_records {
+            return Ok(());
+        }
+        let checked = Box::pin(check_stray_objects(self.node.broker()?, topic)).await;
+        checked.map_err(|error| Status::failed_precondition(error.to_string()))
+    }
 }
 
 #[tonic::async_trait]
@@ -31,6 +47,9 @@ impl Strays for StraysService {
         let origin = origin(&request, "Strays/Adopt");
         let AdoptStraysRequest { topic_id, name, configs, allow_deleted_records, validate_only } = request.into_inner();
         let topic = parse_stray(&topic_id)?;
+        if configs.get(REMOTE_STORAGE_ENABLE).is_some_and(|value| is_true(value)) {
+            Box::pin(self.check_remote_records(topic)).await?;
+        }
         let configs = configs.into_iter().collect();
         let command = Command::AdoptStrays(AdoptStrays { topic, name: name.clone(), configs, allow_deleted_records });
         self.node.submit_or_validate(command, &origin, validate_only).await?;

@@ -7,10 +7,8 @@
 use super::draft::{ConfigValues, Draft};
 use super::{Rejection, RejectionCode};
 use crate::base::ids::TopicId;
-use crate::config::internal_topics::SCHEMAS;
 use crate::metadata::Image;
 use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE, is_true};
-use crate::metadata::topics::INTERNAL_TOPICS;
 
 const DEFAULT_CLEANUP_POLICY: &str = "log.cleanup.policy";
 const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
@@ -83,7 +81,7 @@ pub(super) fn check_switches(
 }
 
 fn check_enabling(image: &Image, topic: TopicId, name: &str, policy: Option<&str>) -> Result<(), Rejection> {
-    let reason = if is_internal(name) {
+    let reason = if !Image::can_be_tiered(name) {
         format!("Remote log storage is not supported for the internal topic {name}.")
     } else if image.remote_brokers().next().is_none() {
         "Tiered Storage functionality is disabled in the broker. Topic cannot be configured with remote log storage. \
@@ -143,11 +141,6 @@ fn may_compact(image: &Image, policy: Option<&str>) -> bool {
     let scopes = nodes.chain([ConfigScope::Cluster]);
     let mut defaults = scopes.filter_map(|scope| image.configs().value(&scope, DEFAULT_CLEANUP_POLICY));
     policy.map_or_else(|| defaults.any(has_compact), has_compact)
-}
-
-pub(super) fn is_internal(name: &str) -> bool {
-    // `_schemas` becomes internal and compacted as soon as one broker starts the schema registry.
-    INTERNAL_TOPICS.contains(&name) || name == SCHEMAS.name
 }
 
 pub(super) fn has_compact(policy: &str) -> bool {

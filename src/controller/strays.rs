@@ -85,7 +85,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
         Some(_) => {}
         None => {
             let name = request.name.as_ref().unwrap_or(&holders[0].1.name).clone();
-            check_remote_records(image, request, &name, &holders)?;
+            check_remote_records(request, &name, &holders)?;
             create_topic(draft, request, name)?;
         }
     }
@@ -107,26 +107,22 @@ fn check_starts(holders: &[(NodeId, &StrayTopic)]) -> Result<(), Rejection> {
     )))
 }
 
-/// Fails if the records before the logs may be in the store, unless the request sets tiering on or off.
+/// Fails if the records before the logs may be in a store, unless the request sets tiering on or off.
 /// Without tiering, the topic would start at its local records, and consumers of the others would reset their offsets.
-fn check_remote_records(
-    image: &Image,
-    request: &AdoptStrays,
-    name: &str,
-    holders: &[(NodeId, &StrayTopic)],
-) -> Result<(), Rejection> {
+///
+/// A log does not show whether it was tiered, and the cluster that wrote it may have had a store that this one lacks.
+fn check_remote_records(request: &AdoptStrays, name: &str, holders: &[(NodeId, &StrayTopic)]) -> Result<(), Rejection> {
     let lacks_first_records = holders.iter().any(|(_, stray)| !stray.starts.is_empty());
-    let may_be_tiered = image.remote().store().is_some() && !remote_guards::is_internal(name);
     let is_decided = request.configs.iter().any(|(key, value)| {
         key == REMOTE_STORAGE_ENABLE || (key == CLEANUP_POLICY && remote_guards::has_compact(value))
     });
-    if !lacks_first_records || !may_be_tiered || is_decided {
+    if !lacks_first_records || !Image::can_be_tiered(name) || is_decided {
         return Ok(());
     }
     Err(RejectionCode::PolicyViolation.because(format!(
-        "the logs of topic {} do not start at offset 0, so its earlier records may be in the remote store: add \
-         --config {REMOTE_STORAGE_ENABLE}=true if it was tiered, or --config {REMOTE_STORAGE_ENABLE}=false if not. \
-         If another cluster has uploaded them, only `dohle cluster restore` brings them back",
+        "the logs of topic {} do not start at offset 0, so its earlier records may be in a remote store: add \
+         --config {REMOTE_STORAGE_ENABLE}=true to find them, or --config {REMOTE_STORAGE_ENABLE}=false if it was not \
+         tiered, or to give them up",
         holders[0].1.name
     )))
 }

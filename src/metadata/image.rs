@@ -159,6 +159,12 @@ impl Image {
         brokers.map(|node| node.id)
     }
 
+    /// Returns whether the name of a topic allows tiering.
+    pub(crate) fn can_be_tiered(name: &str) -> bool {
+        // `_schemas` becomes internal and compacted as soon as one broker starts the schema registry.
+        !INTERNAL_TOPICS.contains(&name) && name != SCHEMAS.name
+    }
+
     /// Returns whether any partition of the topic is tiered (T4). That lasts a little longer than the setting does.
     pub fn is_tiered(&self, topic: TopicId) -> bool {
         self.configs.is_tiering_enabled(topic) || self.remote.logs_of(topic).any(|(_, log)| !log.is_removed)

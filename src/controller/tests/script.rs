@@ -257,7 +257,9 @@ impl ScriptRunner {
                 let name = args.named.get("name").map(|name| (*name).to_owned());
                 let topic = stray_id(args.plain[0]);
                 let allow_deleted_records = args.plain.contains(&"allow-deleted-records");
-                Command::AdoptStrays(AdoptStrays { topic, name, configs: Vec::new(), allow_deleted_records })
+                let untiered = ("remote.storage.enable".to_owned(), "false".to_owned());
+                let configs = if args.plain.contains(&"untiered") { vec![untiered] } else { Vec::new() };
+                Command::AdoptStrays(AdoptStrays { topic, name, configs, allow_deleted_records })
             }
             _ => Command::PurgeStrays { topic: stray_id(args.plain[0]) },
         }

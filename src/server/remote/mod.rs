@@ -14,6 +14,7 @@ mod check;
 mod claims;
 mod keeper;
 mod kept;
+mod lost_objects;
 mod restore;
 mod round;
 #[cfg(test)]
@@ -24,6 +25,7 @@ mod take_checks;
 pub use backup::BackupStatus;
 pub use check::{PartitionCheck, Problem, check_partition, check_with_progress, find_unknown};
 pub use keeper::{KeeperStatus, RemoteService};
+pub(crate) use lost_objects::check_stray_objects;
 pub use restore::restore_cluster;
 pub(crate) use restore::{RestoreAudit, restore_audited};
 pub use round::{take_store, validate_take};

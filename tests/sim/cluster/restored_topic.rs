@@ -447,7 +447,9 @@ impl TestTopic<'_> {
         let is_purged = self.purge_at_random(Command::PurgeStrays { topic: self.id }).await;
         self.cluster.restores().purged_strays += u64::from(is_purged);
 
-        let configs = self.cluster.plan.topic_configs().into_iter().map(|(key, value)| (key.to_owned(), value));
+        let mut configs = self.cluster.plan.topic_configs();
+        configs.entry("remote.storage.enable").or_insert_with(|| "false".to_owned());
+        let configs = configs.into_iter().map(|(key, value)| (key.to_owned(), value));
         // A crash can leave a log with neither a complete manifest nor an epoch file to confirm its start offset.
         let adoption = AdoptStrays {
             topic: self.id,

@@ -350,7 +350,8 @@ mod java {
         let strays = poll_until("all nodes report their strays", || json_at(dohle.admin(1), "stray list"), is_complete);
         for topic in topics {
             let stray = strays.as_array().unwrap().iter().find(|stray| stray["name"] == topic).unwrap();
-            run(&dohle, &format!("stray adopt {}", stray["topic_id"].as_str().unwrap())).ok();
+            let options = if topic == TRIMMED { " --config remote.storage.enable=false" } else { "" };
+            run(&dohle, &format!("stray adopt {}{options}", stray["topic_id"].as_str().unwrap())).ok();
         }
         wait_until_settled(&dohle);
 
