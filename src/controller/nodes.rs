@@ -110,6 +110,7 @@ pub(super) fn register(draft: &mut Draft<'_>, request: &Register) -> Result<Brok
         draft.record(MetadataRecord::NodeReadmission { node: *node, is_awaited: false });
     }
     remote_store::note_registration(draft, *node, before.as_ref().map(|before| &before.registration));
+    remote_store::expect_lost_store(draft, *node);
     Ok(epoch)
 }
 

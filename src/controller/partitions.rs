@@ -108,7 +108,7 @@ pub(super) fn expand(draft: &mut Draft<'_>, request: &NewPartitions) -> Result<(
     draft.record(MetadataRecord::PartitionsCreated { topic: id, first, partitions });
 
     // Lost metadata may have added the same partitions, whose records may then be only in the store.
-    if draft.env.recovery.has_happened() {
+    if draft.env.recovery.has_happened() && draft.image().configs().is_tiering_enabled(id) {
         super::remote::expect_lost_logs(draft, id, first);
     }
     Ok(())

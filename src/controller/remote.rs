@@ -10,12 +10,16 @@
 //! A log becomes live only while its topic has `remote.storage.enable=true`, and is removed only while it does not. Its
 //! version only rises, even across a removal, so a late or repeated change never matches again. A deleted topic has no
 //! leaders, so its logs stay as they are until it is restored or purged.
+//!
+//! Lost metadata may have tiered any topic. So after a recovery, a partition without a live log gets a placeholder
+//! whatever its settings are. If its leader finds records in the store, tiering is switched on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::draft::Draft;
 use super::{NewTopic, Rejection, RejectionCode, deleted_topics, topics};
 use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
+use crate::metadata::configs::{ConfigName, ConfigScope, ConfigValue, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::metadata::remote::{Ownership, RemoteLog, RemoteRecord, RemoteSegments, UploadId};
 use crate::metadata::{Image, MetadataRecord};
@@ -47,6 +51,7 @@ pub enum RemoteAction {
 pub(super) fn change_logs(draft: &mut Draft<'_>, node: NodeId, changes: &[RemoteLogChange]) {
     let image = draft.image();
     let mut changed: BTreeMap<TopicId, BTreeMap<PartitionIndex, Option<RemoteLog>>> = BTreeMap::new();
+    let mut found_tiered = BTreeSet::new();
     for change in changes.iter().filter(|change| is_from_leader(image, node, change)) {
         let pending = changed.get(&change.topic).and_then(|logs| logs.get(&change.index)).copied();
         let current = pending.unwrap_or_else(|| image.remote().log(change.topic, change.index));
@@ -58,10 +63,28 @@ pub(super) fn change_logs(draft: &mut Draft<'_>, node: NodeId, changes: &[Remote
         let next = next_log(current, change.action, conditions);
         if next != current {
             changed.entry(change.topic).or_default().insert(change.index, next);
+            let is_commit = matches!(change.action, RemoteAction::Commit { segments: Some(_), .. });
+            let adopts_list = is_commit && current.is_some_and(|log| log.is_recovered);
+            if adopts_list && !conditions.is_enabled {
+                found_tiered.insert(change.topic);
+            }
         }
+    }
+    for topic in found_tiered {
+        resume_tiering(draft, topic);
     }
     for (topic, logs) in changed {
         record_logs(draft, topic, logs.into_iter().collect());
+    }
+}
+
+/// Switches tiering on for a topic that lost metadata has tiered. Its leaders would otherwise give up the remote
+/// records, and so would the retention from before that change, which is usually much shorter.
+fn resume_tiering(draft: &mut Draft<'_>, topic: TopicId) {
+    for (key, value) in UNLIMITED_RETENTION.into_iter().chain([(REMOTE_STORAGE_ENABLE, "true")]) {
+        let key = ConfigName::new(key).expect("the name should be short");
+        let value = ConfigValue::new(value).expect("the value should be short");
+        draft.record(MetadataRecord::ConfigSet { scope: ConfigScope::Topic(topic), key, value });
     }
 }
 
@@ -111,7 +134,9 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
             let is_recovered = old.is_recovered && is_live;
             Some(RemoteLog { start: start.max(old.start), is_removed: false, is_recovered, ..old })
         }
-        RemoteAction::Confirm if old == RemoteLog::UNKNOWN => None,
+        RemoteAction::Confirm if old.is_placeholder() => {
+            old.version.map(|_| RemoteLog { is_removed: true, is_recovered: false, ..old })
+        }
         RemoteAction::Confirm => current.map(|log| RemoteLog { is_recovered: false, ..log }),
         RemoteAction::Remove { previous, version } => {
             // A recovered log may not know its newest list, whose objects the removal would order deleted.
@@ -130,8 +155,10 @@ fn record_logs(draft: &mut Draft<'_>, topic: TopicId, logs: Vec<(PartitionIndex,
 
 /// Makes the leaders of the partitions from `first` on look for remote records that only lost metadata has known.
 pub(super) fn expect_lost_logs(draft: &mut Draft<'_>, topic: TopicId, first: PartitionIndex) {
-    let logs = draft.image().unknown_remote_logs(topic, first);
-    record_logs(draft, topic, logs);
+    if draft.image().remote().store().is_some() {
+        let logs = draft.image().unknown_remote_logs(topic, first);
+        record_logs(draft, topic, logs);
+    }
 }
 
 /// Orders the deletion of whatever the store has of a topic that only lost metadata has known.
@@ -275,6 +302,8 @@ mod tests {
             (Some(recovered(removed(3))), AdvanceStart(Offset(7)), ENABLED, Some(log(3, 7, 0))),
             (live.map(recovered), Confirm, FOREIGN, live),
             (Some(RemoteLog::UNKNOWN), Confirm, ENABLED, None),
+            (Some(RemoteLog::UNKNOWN), Confirm, DISABLED, None),
+            (Some(recovered(log(3, 0, 0))), Confirm, DISABLED, Some(removed(3))),
             (live, remove(3, 4), DISABLED, Some(removed(4))),
             (Some(log(0, 7, 0)), remove(0, 4), DISABLED, Some(removed(4))),
         ];

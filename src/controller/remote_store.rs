@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use super::draft::Draft;
 use super::{Rejection, RejectionCode};
-use crate::base::ids::{NodeId, TopicId};
+use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::metadata::MetadataRecord;
 use crate::metadata::nodes::{Node, Registration};
 use crate::metadata::remote::{Claim, Ownership, RemoteRecord, RemoteStore};
@@ -97,6 +97,22 @@ pub(super) fn note_registration(draft: &mut Draft<'_>, node: NodeId, earlier: Op
         }
         (next != *store).then_some(next)
     });
+}
+
+/// Makes the first leaders after a recovery look for remote records, if `node` has just registered with a store. The
+/// recovered metadata may be older than that store.
+pub(super) fn expect_lost_store(draft: &mut Draft<'_>, node: NodeId) {
+    if !draft.env.recovery.has_happened() || !has_url(draft, node) {
+        return;
+    }
+    let image = draft.image().clone();
+    for topic in image.topics().iter() {
+        let mut logs = image.unknown_remote_logs(topic.id, PartitionIndex(0));
+        logs.retain(|(index, _)| topic.partition(*index).is_some_and(|it| it.state.awaits_recovery));
+        if !logs.is_empty() {
+            draft.record(MetadataRecord::Remote(RemoteRecord::LogsChanged { topic: topic.id, logs }));
+        }
+    }
 }
 
 /// Returns the brokers whose registered processes have acted in this cluster: the sender of the command, and those that

@@ -13,15 +13,11 @@ use super::configs::to_topic_setting;
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, elections, remote, remote_guards, topics};
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
-use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_STORAGE_ENABLE};
+use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
 use crate::metadata::nodes::{StrayTopic, Strays};
 use crate::metadata::partitions::{MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
 use crate::metadata::topics::Topic;
 use crate::metadata::{Image, MetadataRecord};
-
-/// The config of a topic rebuilt from logs that have no metadata. Its real retention is unknown, so nothing expires.
-const UNLIMITED_RETENTION: [(&str, &str); 3] =
-    [("cleanup.policy", "delete"), ("retention.bytes", "-1"), ("retention.ms", "-1")];
 
 /// The leftover logs of one partition whose topic is not in the metadata. The most complete log sorts first.
 /// Among equals, it is the one with the highest start offset, because the others have missed a deletion.
@@ -90,7 +86,11 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
         }
     }
     draft.record(MetadataRecord::PartitionsCreated { topic, first, partitions });
-    remote::expect_lost_logs(draft, topic, first);
+
+    // The settings of an existing topic may be older than these logs, and the request cannot correct them.
+    if first.0 > 0 || draft.image().configs().is_tiering_enabled(topic) {
+        remote::expect_lost_logs(draft, topic, first);
+    }
     super::schema_registry::configure_topic(draft);
     Ok(())
 }

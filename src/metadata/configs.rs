@@ -30,6 +30,10 @@ pub(crate) const ELECTION_KEYS: [&str; 4] =
 /// The topic setting that selects retention, compaction or both.
 pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
 
+/// The settings of a topic whose real retention was lost with the metadata, so that nothing expires.
+pub(crate) const UNLIMITED_RETENTION: [(&str, &str); 3] =
+    [(CLEANUP_POLICY, "delete"), ("retention.bytes", "-1"), ("retention.ms", "-1")];
+
 /// The topic setting that switches tiered storage on. It has no cluster-wide default.
 pub(crate) const REMOTE_STORAGE_ENABLE: &str = "remote.storage.enable";
 

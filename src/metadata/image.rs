@@ -167,20 +167,26 @@ impl Image {
 
     /// Returns whether any partition of the topic is tiered (T4). That lasts a little longer than the setting does.
     pub fn is_tiered(&self, topic: TopicId) -> bool {
-        self.configs.is_tiering_enabled(topic) || self.remote.logs_of(topic).any(|(_, log)| !log.is_removed)
+        let is_live = |log: RemoteLog| !log.is_removed && !log.is_placeholder();
+        self.configs.is_tiering_enabled(topic) || self.remote.logs_of(topic).any(|(_, log)| is_live(log))
     }
 
-    /// Returns a placeholder for each partition from `first` on that has no remote log, but for which lost metadata may
-    /// have committed one. Without it, consumers of the uploaded records would reset their offsets.
+    /// Returns a placeholder for each partition from `first` on that has no live remote log, in case lost metadata has
+    /// committed one. Without it, consumers of the uploaded records would reset their offsets.
     pub(crate) fn unknown_remote_logs(
         &self,
         topic: TopicId,
         first: PartitionIndex,
     ) -> Vec<(PartitionIndex, Option<RemoteLog>)> {
-        let may_have_uploaded = self.remote.store().is_some() && self.configs.is_tiering_enabled(topic);
-        let partitions = self.topics.get(topic).filter(|_| may_have_uploaded).into_iter().flat_map(Topic::partitions);
-        let unknown = partitions.filter(|(index, _)| *index >= first && self.remote.log(topic, *index).is_none());
-        unknown.map(|(index, _)| (index, Some(RemoteLog::UNKNOWN))).collect()
+        let found = self.topics.get(topic).filter(|found| Self::can_be_tiered(&found.name));
+        let indexes = found.into_iter().flat_map(Topic::partitions).map(|(index, _)| index);
+        let unknown = indexes.filter(|index| *index >= first && self.remote.live_log(topic, *index).is_none());
+        let to_placeholder = |index: PartitionIndex| {
+            // The segment lists from before a removal were given up, and its version keeps them from being adopted.
+            let version = self.remote.log(topic, index).and_then(|removed| removed.version);
+            (index, Some(RemoteLog { version, ..RemoteLog::UNKNOWN }))
+        };
+        unknown.map(to_placeholder).collect()
     }
 
     pub fn security_stage(&self) -> SecurityStage {

@@ -12,7 +12,9 @@ use super::record::MetadataRecord;
 use super::remote::RemoteRecord;
 use super::topics::Topic;
 use super::{Image, snapshot};
-use crate::base::ids::{BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, PartitionIndex, ProducerId, RecoveryId};
+use crate::base::ids::{
+    BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, PartitionIndex, ProducerId, RecoveryId, TopicId,
+};
 
 /// How far the metadata log index and the next producer id jump per recovery epoch, to skip values that lost metadata
 /// may have used. The jump is small enough that these counters stay exact as JSON numbers.
@@ -66,7 +68,12 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
     for record in kept.chain(removed.map(|node| MetadataRecord::NodeRemoved { node: *node })).chain([producer_ids]) {
         recovered.apply(applied, &record);
     }
-    for topic in image.topics().iter().map(|topic| topic.id) {
+
+    // The lost metadata may have switched tiering on for any topic, if a broker had a store.
+    let has_url = image.remote_brokers().next().is_some();
+    let has_directory = image.remote().store().is_some();
+    let may_have_uploaded = |topic: &TopicId| has_url || (has_directory && image.is_tiered(*topic));
+    for topic in image.topics().iter().map(|topic| topic.id).filter(may_have_uploaded) {
         let logs = image.unknown_remote_logs(topic, PartitionIndex(0));
         recovered.apply(applied, &MetadataRecord::Remote(RemoteRecord::LogsChanged { topic, logs }));
     }

@@ -67,6 +67,11 @@ impl RemoteLog {
     pub(crate) const UNKNOWN: Self =
         Self { start: Offset(0), version: None, segments: None, is_removed: false, is_recovered: true };
 
+    /// Returns whether this is [`Self::UNKNOWN`], possibly with the version of a removed log that it has replaced.
+    pub(crate) fn is_placeholder(&self) -> bool {
+        Self { version: None, ..*self } == Self::UNKNOWN
+    }
+
     /// Returns the offset from which the next upload continues.
     pub fn end(&self) -> Offset {
         self.segments.map_or(self.start, |segments| segments.end.max(self.start))

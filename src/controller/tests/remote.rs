@@ -507,7 +507,8 @@ fn a_recovery_doubts_every_remote_log_and_deletes_nothing() {
     let image = site.world.image.clone();
     let logs: Vec<RemoteLog> = image.remote().logs_of(orders).map(|(_, log)| log).collect();
     assert_eq!(logs, [RemoteLog { is_recovered: true, ..log }, RemoteLog::UNKNOWN]);
-    assert_eq!((site.log(plain), site.log(deleted), site.purged(), site.store()), (None, None, vec![], store));
+    assert_eq!((site.log(plain), image.is_tiered(plain)), (Some(RemoteLog::UNKNOWN), false));
+    assert_eq!((site.log(deleted), site.purged(), site.store()), (None, vec![], store));
     assert_eq!(snapshot::rebuild(image.applied(), image.hash(), snapshot::records(&image)).ok().as_ref(), Some(&image));
 
     // The lost metadata may have added the same partition.
@@ -516,6 +517,46 @@ fn a_recovery_doubts_every_remote_log_and_deletes_nothing() {
     let topics = vec![NewPartitions { name: "orders".to_owned(), count: 3, assignments: None }];
     site.apply(&Command::CreatePartitions(CreatePartitions { topics }));
     assert_eq!(site.world.image.remote().log(orders, PartitionIndex(2)), Some(RemoteLog::UNKNOWN));
+}
+
+#[test]
+fn a_recovery_doubts_that_tiering_has_stayed_off() {
+    let mut site = Site::new();
+    let orders = site.create_uploaded("orders");
+    assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
+    let previous = site.log(orders).unwrap().version;
+    let version = site.new_id();
+    site.apply(&site.change(orders, RemoteAction::Remove { previous, version }));
+
+    site.world.recover(&[]);
+    assert_eq!(site.log(orders), Some(RemoteLog { version: Some(version), ..RemoteLog::UNKNOWN }));
+}
+
+#[test]
+fn a_recovery_doubts_that_the_cluster_had_no_store_once_a_broker_has_one() {
+    let mut site = Site { world: World::with_nodes(2) };
+    let plain = site.create("plain", &[]);
+    site.world.recover(&[]);
+    site.start_with(1, |registration| registration.has_remote_store = false);
+    assert_eq!(site.log(plain), None);
+    site.start(2);
+    assert_eq!(site.log(plain), Some(RemoteLog::UNKNOWN));
+}
+
+#[test]
+fn remote_records_that_a_leader_has_found_switch_tiering_on_and_do_not_expire() {
+    let mut site = Site::new();
+    let topic = TopicId(text_id("adopted"));
+    site.report_stray(topic);
+    let configs = to_owned(&[ENABLE, ("retention.ms", "5")]);
+    let adoption = AdoptStrays { topic, name: Some("orders".to_owned()), configs, allow_deleted_records: false };
+    site.world.run_ok(Command::AdoptStrays(adoption));
+    assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
+
+    site.apply(&site.upload(topic, 50));
+    let configs = site.world.image.configs();
+    assert!(configs.is_tiering_enabled(topic));
+    assert_eq!(configs.value(&ConfigScope::Topic(topic), "retention.ms"), Some("-1"));
 }
 
 #[test]

@@ -33,6 +33,8 @@ struct LogHistory {
     end: Offset,
     epochs: Vec<EpochStart>,
     remote: Option<RemoteLog>,
+    /// Whether the topic has `remote.storage.enable=true`.
+    is_enabled: bool,
 }
 
 /// The result of comparing a recovered remote log with the store.
@@ -166,7 +168,13 @@ impl LogHistory {
     fn of(partition: &Partition) -> Self {
         let state = partition.lock();
         let log = &state.log;
-        Self { start: log.log_start(), end: log.log_end(), epochs: log.epochs().to_vec(), remote: state.remote }
+        Self {
+            start: log.log_start(),
+            end: log.log_end(),
+            epochs: log.epochs().to_vec(),
+            remote: state.remote,
+            is_enabled: state.settings.tiering.is_enabled,
+        }
     }
 
     /// Returns the new start if `objects` has nothing left of the remote segments. If only some are missing, that is
@@ -187,6 +195,12 @@ impl LogHistory {
         // The remote end never falls, but the start may have passed it since the list was written.
         let committed_end = self.remote.and_then(|remote| remote.segments).map(|segments| segments.end);
         if Some(end) < committed_end || (must_continue && !(self.start..=self.end).contains(&end)) {
+            return false;
+        }
+
+        // Only a deletion moves the local start past the remote end (T4). Such a list has no record that would be worth
+        // switching tiering on.
+        if !self.is_enabled && end < self.start {
             return false;
         }
 
@@ -241,7 +255,7 @@ mod tests {
     }
 
     fn history(start: i64, end: i64, entries: &[(i32, i64)]) -> LogHistory {
-        LogHistory { start: Offset(start), end: Offset(end), epochs: epochs(entries), remote: None }
+        LogHistory { start: Offset(start), end: Offset(end), epochs: epochs(entries), remote: None, is_enabled: true }
     }
 
     #[tokio::test]
@@ -348,6 +362,7 @@ mod tests {
     fn a_list_is_adopted_unless_a_later_leader_has_contradicted_it() {
         let committed = RemoteSegments { end: Offset(110), ..RemoteSegments::default() };
         let remote = Some(RemoteLog { segments: Some(committed), ..RemoteLog::default() });
+        let untiered = |start: i64| LogHistory { is_enabled: false, ..history(start, 120, &[(4, start)]) };
         for (case, log, expected) in [
             ("contains it", history(0, 120, &[(1, 0), (3, 60), (4, 100)]), [true, true]),
             ("starts at its end", history(100, 120, &[(4, 100)]), [true, true]),
@@ -355,6 +370,8 @@ mod tests {
             ("is empty", history(0, 0, &[]), [true, false]),
             ("ends before it", history(0, 10, &[(0, 0)]), [true, false]),
             ("starts after it", history(110, 120, &[(4, 110)]), [true, false]),
+            ("is not tiered and starts at its end", untiered(100), [true, true]),
+            ("is not tiered and starts after it", untiered(110), [false, false]),
             ("has missed a leader", history(0, 120, &[(1, 0), (2, 60)]), [true, false]),
             ("is shorter and has missed a leader", history(0, 70, &[(1, 0)]), [true, false]),
             ("has replaced its records", history(0, 120, &[(1, 0), (4, 60)]), [false, false]),

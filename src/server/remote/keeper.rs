@@ -132,7 +132,7 @@ impl RemoteService {
                 return bucket;
             }
 
-            let proposed = proposal.get_or_insert_with(|| Proposal::new(broker, access)).propose(broker).await;
+            let proposed = proposal.get_or_insert_with(|| Proposal::new(broker, access)).propose(broker, access).await;
             self.note_round(proposed.err());
             delay = pause;
         }

@@ -4,9 +4,35 @@ use std::sync::Arc;
 
 use super::sweep::MAX_DIRECTORIES;
 use crate::base::error::HintedError;
-use crate::base::ids::TopicId;
+use crate::base::ids::{ClusterId, TopicId};
+use crate::base::object_store::ObjectStore;
 use crate::broker::Broker;
-use crate::remote::{Bucket, RemoteError, topic_prefix};
+use crate::remote::{Bucket, RemoteError, TOPICS_PREFIX, topic_prefix};
+
+/// Returns the directory to which `cluster` has uploaded records, if there is one. Recovered metadata that is older
+/// than that directory must use it, because a new one would hide those records.
+pub(super) async fn find_lost_directory(
+    store: Arc<dyn ObjectStore>,
+    cluster: ClusterId,
+) -> Result<Option<String>, HintedError> {
+    let listed = store.list_directories("", MAX_DIRECTORIES).await;
+    let mut names = listed.map_err(|error| HintedError::new(format!("failed to list the store: {error}")))?;
+    let prefix = format!("{cluster}.");
+    names.retain(|name| name.starts_with(&prefix));
+
+    let mut found = Vec::new();
+    for name in names {
+        let bucket = Bucket::new(Arc::clone(&store), &name, Arc::default());
+        if !bucket.list_directories(TOPICS_PREFIX, MAX_DIRECTORIES).await?.is_empty() {
+            found.push(name);
+        }
+    }
+    if found.len() > 1 {
+        let message = format!("{} directories in the store have records of cluster {cluster}", found.len());
+        return Err(HintedError::new(message).with_hint("move all but the one that it has used last out of the store"));
+    }
+    Ok(found.pop())
+}
 
 /// Fails unless the cluster's directory has objects of a stray topic that is about to be adopted as tiered.
 ///

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::claims::{Role, Step, begin_generation, next_step};
+use super::lost_objects::find_lost_directory;
 use super::take_checks::check_take;
 use crate::base::error::HintedError;
 use crate::base::ids::NodeId;
@@ -146,11 +147,21 @@ impl Proposal {
         [MARKER_KEY.to_owned(), claim_key(1, self.token)]
     }
 
-    pub async fn propose(&self, broker: &Broker) -> Result<(), HintedError> {
-        for key in self.keys() {
-            self.bucket.put(&key, OWNER_TEXT.into()).await?;
+    /// Proposes the new directory, unless lost metadata has had one. Nothing is written to that one, so the first round
+    /// finds another's claim there, and the directory becomes foreign as after any recovery (T8).
+    pub async fn propose(&self, broker: &Broker, access: &RemoteAccess) -> Result<(), HintedError> {
+        let is_recovered = broker.image().remote().logs().any(|(_, _, log)| log.is_recovered);
+        let lost = if is_recovered {
+            Box::pin(find_lost_directory(Arc::clone(access.store()), broker.cluster())).await?
+        } else {
+            None
+        };
+        if lost.is_none() {
+            for key in self.keys() {
+                self.bucket.put(&key, OWNER_TEXT.into()).await?;
+            }
         }
-        let directory = self.directory.clone();
+        let directory = lost.unwrap_or_else(|| self.directory.clone());
         let command = Command::CreateRemoteStore { node: broker.node(), directory, token: self.token };
         submit(broker, &command, "CreateRemoteStore").await
     }

@@ -7,10 +7,11 @@ use bytes::Bytes;
 
 use super::check::{check_partition, find_unknown};
 use super::kept::KeptObjects;
+use super::lost_objects::find_lost_directory;
 use super::sweep::{Backlog, Planner, Sweep};
 use super::take_checks::check_take;
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};
+use crate::base::ids::{ClusterId, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::object_store::tests::MemoryStore;
 use crate::base::sync::Mutex;
 use crate::log::EpochStart;
@@ -399,4 +400,22 @@ async fn a_claim_is_refused_while_the_store_and_the_metadata_disagree() {
     fixture.store.objects().clear();
     assert!(try_claim(&fixture, Some(log), true).await.contains("lacks the remote records"));
     assert!(try_claim(&fixture, recovered, false).await.contains("has no marker"));
+}
+
+#[tokio::test]
+async fn a_lost_directory_is_the_only_one_of_the_cluster_that_has_records() {
+    let store = MemoryStore::default();
+    let cluster = ClusterId(Uuid([1; 16]));
+    let list = object_key(KEY, id(1), ObjectKind::List);
+    let used = Some(format!("{cluster}.2"));
+    for (key, expected) in [
+        (format!("other.1/{list}"), Some(None)),
+        (format!("{cluster}.1/{MARKER_KEY}"), Some(None)),
+        (format!("{cluster}.2/{list}"), Some(used)),
+        (format!("{cluster}.3/{list}"), None),
+    ] {
+        store.objects().insert(key.clone(), Bytes::from_static(b"x"));
+        let found = find_lost_directory(Arc::new(store.clone()), cluster).await;
+        assert_eq!(found.ok(), expected, "with {key}");
+    }
 }
