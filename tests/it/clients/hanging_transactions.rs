@@ -161,7 +161,8 @@ fn bootstrap_again(cluster: &mut Cluster) {
 fn adopt(cluster: &Cluster, topic: &str) {
     let find = || json_at(cluster.admin(1), "stray list").as_array()?.iter().find(|it| it["name"] == topic).cloned();
     let stray = poll_until("the stray is reported", find, Option::is_some).unwrap();
-    json(cluster, 1, &format!("stray adopt {}", stray["topic_id"].as_str().unwrap()));
+    let options = if topic == TOPIC { " --config remote.storage.enable=false" } else { "" };
+    json(cluster, 1, &format!("stray adopt {}{options}", stray["topic_id"].as_str().unwrap()));
 }
 
 #[test]
