@@ -102,7 +102,6 @@ pub mod {module}_server {{
     pub const SERVICE_NAME: &str = \"{package}.{proto_name}\";
 
 {docs}
-    #[tonic::async_trait]
     pub trait {name}: Send + Sync + 'static {{{methods}    }}
 
     /// Routes gRPC calls to an implementation of [`{name}`].
@@ -164,6 +163,10 @@ fn write_server_methods(name: &str) -> String {
     )
 }
 
+/// Writes a method that a service implements with a plain `async fn`.
+///
+/// `async_trait` would give each method bounds between lifetimes. The compiler caches no proof under such bounds, so it
+/// would prove again for each method that all of the service's state is `Send` and `Sync`, which takes seconds.
 fn write_trait_method(method: &Method) -> String {
     let name = &method.name;
     let docs = write_docs(&method.comments);
@@ -173,14 +176,15 @@ fn write_trait_method(method: &Method) -> String {
         input = format!("crate::grpc::Streaming<{input}>");
     }
     if method.server_streaming {
-        // With an associated type for the stream, the compiler would prove for each such method that all of the
-        // service's state is `Send` and `Sync`. Those proofs take about two seconds each.
         output = format!("crate::grpc::ResponseStream<{output}>");
     }
     format!(
         "
 {docs}
-        async fn {name}(&self, request: tonic::Request<{input}>) -> Result<tonic::Response<{output}>, tonic::Status>;
+        fn {name}(
+            &self,
+            request: tonic::Request<{input}>,
+        ) -> impl Future<Output = Result<tonic::Response<{output}>, tonic::Status>> + Send;
 "
     )
 }

@@ -27,7 +27,6 @@ pub(super) struct AclsService {
     pub security: SecurityService,
 }
 
-#[tonic::async_trait]
 impl Acls for AclsService {
     async fn list(&self, request: Request<ListAclsRequest>) -> Result<Response<ResponseStream<proto::Acl>>, Status> {
         let ListAclsRequest { principal, only_mirrored } = request.into_inner();

@@ -64,7 +64,6 @@ impl ClientsService {
     }
 }
 
-#[tonic::async_trait]
 impl Clients for ClientsService {
     async fn measure(&self, request: Request<MeasureClientsRequest>) -> Result<Response<BusiestClients>, Status> {
         let caller = Caller::of(&request)?;

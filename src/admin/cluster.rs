@@ -68,7 +68,6 @@ impl ClusterService {
     }
 }
 
-#[tonic::async_trait]
 impl Cluster for ClusterService {
     async fn status(&self, request: Request<ClusterStatusRequest>) -> Result<Response<ClusterStatus>, Status> {
         let caller = Caller::of(&request)?;

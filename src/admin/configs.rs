@@ -158,7 +158,6 @@ pub(super) struct ConfigsService {
     pub relay: Arc<Relay>,
 }
 
-#[tonic::async_trait]
 impl Configs for ConfigsService {
     async fn describe(&self, request: Request<DescribeConfigRequest>) -> Result<Response<Configuration>, Status> {
         let DescribeConfigRequest { topic, group, node_id, keys } = request.get_ref();

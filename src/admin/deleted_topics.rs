@@ -46,7 +46,6 @@ pub(super) struct DeletedTopicsService {
     pub relay: Arc<Relay>,
 }
 
-#[tonic::async_trait]
 impl DeletedTopics for DeletedTopicsService {
     async fn list(
         &self,

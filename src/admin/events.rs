@@ -18,7 +18,6 @@ pub(super) struct EventsService {
     pub queries: Arc<HistoryQueries>,
 }
 
-#[tonic::async_trait]
 impl Events for EventsService {
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<ResponseStream<Event>>, Status> {
         let caller = Caller::of(&request)?;

@@ -72,7 +72,6 @@ impl ExplainService {
     }
 }
 
-#[tonic::async_trait]
 impl Explain for ExplainService {
     async fn cluster(
         &self,
@@ -186,7 +185,6 @@ pub(super) struct DiagnosticsService {
     pub surveyor: Surveyor,
 }
 
-#[tonic::async_trait]
 impl Diagnostics for DiagnosticsService {
     async fn diagnose_group(
         &self,

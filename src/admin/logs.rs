@@ -65,7 +65,6 @@ impl LogsService {
     }
 }
 
-#[tonic::async_trait]
 impl Logs for LogsService {
     async fn describe(
         &self,

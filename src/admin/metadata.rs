@@ -24,7 +24,6 @@ pub(super) struct MetadataService {
     pub queries: Arc<HistoryQueries>,
 }
 
-#[tonic::async_trait]
 impl Metadata for MetadataService {
     async fn log(
         &self,

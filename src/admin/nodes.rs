@@ -27,7 +27,6 @@ pub(super) struct NodesService {
     pub relay: Arc<Relay>,
 }
 
-#[tonic::async_trait]
 impl Nodes for NodesService {
     async fn list(&self, request: Request<ListNodesRequest>) -> Result<Response<ListNodesReply>, Status> {
         let image = self.node.image()?;

@@ -31,7 +31,6 @@ pub(super) struct PartitionsService {
     pub node: NodeHandle,
 }
 
-#[tonic::async_trait]
 impl Partitions for PartitionsService {
     async fn list(
         &self,

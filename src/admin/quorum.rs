@@ -20,7 +20,6 @@ pub(super) struct QuorumService {
     pub surveyor: Surveyor,
 }
 
-#[tonic::async_trait]
 impl Quorum for QuorumService {
     async fn status(&self, _: Request<QuorumStatusRequest>) -> Result<Response<QuorumStatus>, Status> {
         self.surveyor.require_started().await?;

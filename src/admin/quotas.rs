@@ -16,7 +16,6 @@ pub(super) struct QuotasService {
     pub node: NodeHandle,
 }
 
-#[tonic::async_trait]
 impl Quotas for QuotasService {
     async fn list(&self, _: Request<ListQuotasRequest>) -> Result<Response<ResponseStream<Quota>>, Status> {
         let image = self.node.image()?;

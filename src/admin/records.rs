@@ -117,7 +117,6 @@ pub(super) async fn offload_produce(
     run.await.unwrap_or_else(Status::into_http)
 }
 
-#[tonic::async_trait]
 impl Records for RecordsService {
     async fn produce(&self, request: Request<ProduceRecordsRequest>) -> Result<Response<ProducedRecords>, Status> {
         let caller = Caller::of(&request)?;

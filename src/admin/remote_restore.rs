@@ -37,7 +37,6 @@ impl ClusterRestoreService {
     }
 }
 
-#[tonic::async_trait]
 impl ClusterRestore for ClusterRestoreService {
     async fn run(
         &self,

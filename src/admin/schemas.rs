@@ -29,7 +29,6 @@ pub(super) struct SchemasService {
     pub lists: HeldLists,
 }
 
-#[tonic::async_trait]
 impl Schemas for SchemasService {
     async fn list(
         &self,

@@ -59,7 +59,6 @@ pub(super) struct SecurityService {
     locks_metrics_at_audit: bool,
 }
 
-#[tonic::async_trait]
 impl Security for SecurityService {
     async fn describe(&self, request: Request<DescribeRequest>) -> Result<Response<NodeSecurityStatus>, Status> {
         let cluster = &self.node.state()?.services.cluster;

@@ -36,7 +36,6 @@ impl StraysService {
     }
 }
 
-#[tonic::async_trait]
 impl Strays for StraysService {
     async fn list(&self, _: Request<ListStraysRequest>) -> Result<Response<ResponseStream<StrayTopic>>, Status> {
         let strays = self.node.read_on_worker(&self.node.image()?, convert::strays).await?;

@@ -34,7 +34,6 @@ pub(super) struct TopicsService {
     pub node: NodeHandle,
 }
 
-#[tonic::async_trait]
 impl Topics for TopicsService {
     async fn list(
         &self,

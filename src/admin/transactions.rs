@@ -44,7 +44,6 @@ pub(super) struct TransactionsService {
     pub lists: HeldLists,
 }
 
-#[tonic::async_trait]
 impl Transactions for TransactionsService {
     async fn list(
         &self,

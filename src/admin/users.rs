@@ -49,7 +49,6 @@ impl GuessLimiter {
     }
 }
 
-#[tonic::async_trait]
 impl Users for UsersService {
     async fn list(&self, _: Request<ListUsersRequest>) -> Result<Response<ResponseStream<User>>, Status> {
         let select = |image: &Image| Vec::from_iter(image.users().names().map(|name| describe(image, name)));

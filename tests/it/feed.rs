@@ -73,7 +73,6 @@ struct MockController {
     heartbeats: watch::Sender<()>,
 }
 
-#[tonic::async_trait]
 impl Controller for MockController {
     async fn feed(&self, _: Request<proto::FeedRequest>) -> Result<Response<ResponseStream<proto::FeedFrame>>, Status> {
         let mut current = self.current.lock().unwrap();

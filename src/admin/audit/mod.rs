@@ -122,7 +122,6 @@ impl AuditService {
     }
 }
 
-#[tonic::async_trait]
 impl Audit for AuditService {
     async fn list(&self, request: Request<ListAuditRequest>) -> Result<Response<ListAuditReply>, Status> {
         let _permit = self.readers.try_acquire(&Caller::of(&request)?.principal)?;

@@ -51,7 +51,6 @@ impl AuditScanner {
     }
 }
 
-#[tonic::async_trait]
 impl AuditStore for AuditScanner {
     async fn scan(&self, request: Request<ScanAuditRequest>) -> Result<Response<EncodedAuditPage>, Status> {
         let request = request.into_inner();

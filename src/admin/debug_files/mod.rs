@@ -144,7 +144,6 @@ impl DebugFilesService {
     }
 }
 
-#[tonic::async_trait]
 impl DebugFiles for DebugFilesService {
     async fn read(
         &self,
@@ -163,7 +162,6 @@ impl DebugFiles for DebugFilesService {
     }
 }
 
-#[tonic::async_trait]
 impl DebugStore for DebugFilesService {
     async fn read(
         &self,

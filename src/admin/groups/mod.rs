@@ -38,7 +38,6 @@ pub(super) struct GroupsService {
     pub lists: HeldLists,
 }
 
-#[tonic::async_trait]
 impl Groups for GroupsService {
     async fn list(
         &self,

@@ -45,7 +45,6 @@ pub(super) struct MirrorsService {
     readers: Limiter,
 }
 
-#[tonic::async_trait]
 impl Mirrors for MirrorsService {
     async fn list(&self, request: Request<ListMirrorsRequest>) -> Result<Response<MirrorList>, Status> {
         let caller = Caller::of(&request)?;

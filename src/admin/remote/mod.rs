@@ -61,7 +61,6 @@ impl RemoteStorageService {
     }
 }
 
-#[tonic::async_trait]
 impl RemoteStorage for RemoteStorageService {
     async fn status(&self, request: Request<RemoteStatusRequest>) -> Result<Response<RemoteStatus>, Status> {
         let caller = Caller::of(&request)?;

@@ -36,7 +36,6 @@ impl MirrorPeerService {
     }
 }
 
-#[tonic::async_trait]
 impl MirrorPeer for MirrorPeerService {
     async fn describe_copies(
         &self,

@@ -28,7 +28,6 @@ pub(crate) fn service(handler: SetOnce<PeerRequestHandler>) -> ClientTrafficServ
     ClientTrafficServer::new(ClientTrafficService { handler })
 }
 
-#[tonic::async_trait]
 impl ClientTraffic for ClientTrafficService {
     async fn measure(&self, request: Request<MeasureTrafficRequest>) -> Result<Response<BusiestClients>, Status> {
         let handler = self.handler.get()?;

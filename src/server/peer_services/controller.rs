@@ -37,7 +37,6 @@ pub(crate) fn service(
         .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
-#[tonic::async_trait]
 impl proto::controller_server::Controller for ControllerService {
     async fn submit(&self, request: Request<proto::SubmitRequest>) -> Result<Response<proto::SubmitReply>, Status> {
         let proto::SubmitRequest { cluster_id, origin, command } = request.into_inner();

@@ -29,7 +29,6 @@ pub(crate) fn kafka_service(broker: SetOnce<PeerRequestHandler>) -> PeerServer<i
         .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
-#[tonic::async_trait]
 impl Peer for PeerService {
     async fn ask(&self, request: Request<KafkaRequest>) -> Result<Response<KafkaResponse>, Status> {
         let frame = self.broker.get()?.handle(request.into_inner()).await?;
@@ -71,7 +70,6 @@ pub(crate) fn registry_service(broker: SetOnce<PeerRequestHandler>) -> RegistryL
     RegistryLeaderServer::new(PeerService { broker })
 }
 
-#[tonic::async_trait]
 impl RegistryLeader for PeerService {
     async fn call(&self, request: Request<RegistryRequest>) -> Result<Response<RegistryReply>, Status> {
         self.broker.get()?.schema_registry()?.handle_forwarded(request.into_inner()).await.map(Response::new)

@@ -14,7 +14,6 @@ pub(super) fn service(
     HistoryStoreServer::new(HistoryService(controller))
 }
 
-#[tonic::async_trait]
 impl proto::history_store_server::HistoryStore for HistoryService {
     async fn list(
         &self,

@@ -34,7 +34,6 @@ pub(crate) fn service(handler: SetOnce<PeerRequestHandler>) -> LeaderLogsServer<
         .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
-#[tonic::async_trait]
 impl LeaderLogs for LeaderLogsService {
     async fn followers(&self, request: Request<FollowersRequest>) -> Result<Response<FollowersReply>, Status> {
         let request = request.into_inner();

@@ -26,7 +26,6 @@ pub fn service(
         .max_encoding_message_size(MAX_PEER_MESSAGE_BYTES)
 }
 
-#[tonic::async_trait]
 impl<Observer: Fn(&[u8], &str) + Send + Sync + 'static> Raft for RaftService<Observer> {
     async fn append(&self, request: Request<AppendRequest>) -> Result<Response<AppendReply>, Status> {
         (self.on_call)(&request.get_ref().cluster_id, &request.get_ref().sender_address);
