@@ -64,8 +64,8 @@
 //!   later version can name and that the newest backup does not name: those of an older `UploadId` than the
 //!   `RemoteLog`'s that are not in its segment list, and those of a topic whose purge the metadata records. A backup
 //!   also names the replaced segment lists with deleted records that its group offsets, or those that wait to enter it,
-//!   still need. The oldest of them then takes the place of the `RemoteLog`'s. The keeper looks at the claims again
-//!   between listing objects and deleting them. No clock is involved. Unknown objects are only reported.
+//!   still need. The oldest of them, its segments and all later objects then stay too. The keeper looks at the claims
+//!   again between listing objects and deleting them. No clock is involved. Unknown objects are only reported.
 //!   After a claim without continuity, the cluster may be a clone. Until `dohle remote claim`, it then deletes only its
 //!   backups from that claim on, and the uploads whose nonces repeat a part of that claim's token. All other objects
 //!   are *inherited*, and a purged topic that has any stays in the metadata.

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use self::contents::{Backup, Catalog, Cleanup, Protection};
-use self::earlier_lists::{OldestLists, keep_needed};
+use self::earlier_lists::{OldestLists, keep_needed, list_oldest};
 use self::files::{BACKUPS_PREFIX, BackupFile};
 use self::local_client::connect_locally;
 use self::offsets::OffsetTracker;
@@ -100,7 +100,7 @@ impl Backups {
     }
 
     pub(super) fn oldest_lists(&self) -> OldestLists {
-        self.state.newest.as_ref().map(|(_, newest)| OldestLists::of(&newest.catalog)).unwrap_or_default()
+        self.state.newest.as_ref().map(|(_, newest)| list_oldest(&newest.catalog)).unwrap_or_default()
     }
 }
 

@@ -278,7 +278,7 @@ impl RemoteService {
             return sweep.error.map_or(Ok(()), |error| Err(error.into()));
         };
         kept.begin(&sweep, planner);
-        let jobs = planner.plan(self.0.oldest_lists.lock().hold_back(&remote));
+        let jobs = planner.plan(remote.logs(), &self.0.oldest_lists.lock());
         let complete = sweep.run(&jobs).await;
         planner.finish(&complete);
 

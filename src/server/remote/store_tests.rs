@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::backup::contents::EarlierList;
+use super::backup::earlier_lists::OldestLists;
 use super::check::{check_partition, find_unknown};
 use super::kept::KeptObjects;
 use super::lost_objects::find_lost_directory;
@@ -95,7 +97,7 @@ impl Fixture {
     /// Sweeps the logs of the topic's partitions. Returns how many are complete, and the first error.
     async fn sweep(&self, logs: &[RemoteLog], store: Option<RemoteStore>) -> (usize, Option<RemoteError>) {
         let logs = logs.iter().zip(0..).map(|(log, index)| (TOPIC, PartitionIndex(index), *log));
-        let jobs = Planner::default().plan(logs);
+        let jobs = Planner::default().plan(logs, &OldestLists::new());
         let latest = move || store.clone();
         let mut sweep = Sweep::new(&self.bucket, &latest);
         let complete = sweep.run(&jobs).await;
@@ -131,6 +133,36 @@ async fn a_sweep_deletes_only_what_no_later_version_can_name() {
     let removed = RemoteLog { version: Some(id(40)), is_removed: true, ..RemoteLog::default() };
     assert_eq!(fixture.sweep(&[removed], Some(owned_store())).await, (1, None));
     assert_eq!(fixture.keys("topics/"), BTreeSet::from([unknown]));
+}
+
+#[tokio::test]
+async fn an_earlier_list_only_spares_further_objects_and_is_swept_once() {
+    let fixture = Fixture::new();
+    let log = fixture.upload(KEY).await;
+
+    // This list has the first segment. It lacks the second, like one from a clone that has given that segment up.
+    let mut list = fixture.bucket.read_list(KEY, id(30), log.segments.unwrap().list).await.unwrap();
+    list.version = id(25);
+    list.segments[0].id = id(10);
+    let checksum = fixture.bucket.write_list(KEY, &list).await.unwrap().list;
+    let held = OldestLists::from([(KEY, EarlierList { version: id(25), checksum, until: Offset(1) })]);
+    let mut spared = live_keys();
+    spared.extend(SEGMENT_KINDS.map(|kind| object_key(KEY, id(10), kind)));
+    spared.insert(object_key(KEY, id(25), ObjectKind::List));
+
+    let mut planner = Planner::default();
+    let latest = || Some(owned_store());
+    for (case, oldest, job_count, expected) in [
+        ("the backup names the list", held.clone(), 1, spared.clone()),
+        ("nothing has changed", held, 0, spared),
+        ("the offsets have advanced", OldestLists::new(), 1, live_keys()),
+    ] {
+        let jobs = planner.plan(std::iter::once((KEY.0, KEY.1, log)), &oldest);
+        assert_eq!(jobs.len(), job_count, "{case}");
+        let complete = Sweep::new(&fixture.bucket, &latest).run(&jobs).await;
+        planner.finish(&complete);
+        assert_eq!(fixture.keys("topics/"), expected, "{case}");
+    }
 }
 
 #[tokio::test]
@@ -275,7 +307,7 @@ async fn kept_objects_are_listed_once_and_deleted_after_a_claim() {
         let latest = move || Some(store.clone());
         let mut sweep = Sweep::new(&fixture.bucket, &latest);
         kept.begin(&sweep, &mut planner);
-        let jobs = planner.plan(std::iter::once((KEY.0, KEY.1, log)));
+        let jobs = planner.plan(std::iter::once((KEY.0, KEY.1, log)), &OldestLists::new());
         let complete = sweep.run(&jobs).await;
         planner.finish(&complete);
         let is_gone = kept.purge(&mut sweep, topic, MetadataIndex(50)).await;
@@ -303,7 +335,8 @@ fn a_pass_visits_only_changed_partitions_and_long_ones_less_often() {
     };
     let mut planner = Planner::default();
     let mut pass = |logs: [RemoteLog; 2], succeeds: bool| {
-        let jobs = planner.plan(logs.into_iter().zip(0..).map(|(log, index)| (TOPIC, PartitionIndex(index), log)));
+        let logs = logs.into_iter().zip(0..).map(|(log, index)| (TOPIC, PartitionIndex(index), log));
+        let jobs = planner.plan(logs, &OldestLists::new());
         if succeeds {
             planner.finish(&jobs);
         }

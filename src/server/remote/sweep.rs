@@ -8,6 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures_util::future::join_all;
 
+use super::backup::contents::EarlierList;
+use super::backup::earlier_lists::OldestLists;
 use super::backup::files::{self, BACKUPS_PREFIX, BackupFile};
 use super::claims::{holds_directory, may_delete};
 use crate::base::ids::{MetadataIndex, PartitionIndex, TopicId};
@@ -63,6 +65,16 @@ pub(super) struct Job {
     version: UploadId,
     /// `None` if the version has no segment list.
     list: Option<Checksum>,
+    /// An older list that the newest backup names. It only ever spares further objects, so the segments of `version`
+    /// are safe even if it is not one of that version's predecessors.
+    earlier: Option<EarlierList>,
+}
+
+impl Job {
+    /// Returns the id from which on all objects are spared.
+    fn oldest_version(&self) -> UploadId {
+        self.earlier.map_or(self.version, |list| list.version)
+    }
 }
 
 /// Remembers which version of each partition was swept last.
@@ -79,23 +91,29 @@ struct Swept {
 
 impl Planner {
     /// Returns the jobs of one pass over `logs`. A new planner returns one for every partition.
-    pub fn plan(&mut self, logs: impl Iterator<Item = (TopicId, PartitionIndex, RemoteLog)>) -> Vec<Job> {
+    pub fn plan(
+        &mut self,
+        logs: impl Iterator<Item = (TopicId, PartitionIndex, RemoteLog)>,
+        oldest: &OldestLists,
+    ) -> Vec<Job> {
         let known = std::mem::take(&mut self.partitions);
         let mut jobs = Vec::new();
         for (topic, index, log) in logs {
             // After a recovery, the leader has yet to choose among the segment lists in the store.
             let Some(version) = log.version.filter(|_| !log.is_recovered) else { continue };
             let key = (topic, index);
-            let job = Job { key, version, list: log.segments.map(|segments| segments.list) };
+            let earlier = oldest.get(&key).copied().filter(|list| list.version < version);
+            let job = Job { key, version, list: log.segments.map(|segments| segments.list), earlier };
             let Some(mut swept) = known.get(&key).copied() else {
                 jobs.push(job);
                 continue;
             };
 
             let delay = log.segments.map_or(0, |segments| segments.count / SEGMENTS_PER_PASS).min(MAX_SKIPPED_PASSES);
-            if swept.version != version && swept.skipped_passes >= delay {
+            let has_changed = swept.version != job.oldest_version();
+            if has_changed && swept.skipped_passes >= delay {
                 jobs.push(job);
-            } else if swept.version != version {
+            } else if has_changed {
                 swept.skipped_passes += 1;
             }
             self.partitions.insert(key, swept);
@@ -105,7 +123,7 @@ impl Planner {
 
     pub fn finish(&mut self, jobs: &[Job]) {
         for job in jobs {
-            self.partitions.insert(job.key, Swept { version: job.version, skipped_passes: 0 });
+            self.partitions.insert(job.key, Swept { version: job.oldest_version(), skipped_passes: 0 });
         }
     }
 }
@@ -222,7 +240,8 @@ impl<'a> Sweep<'a> {
         // Every attempt began with an image in which the topic still existed.
         let version = UploadId { index: purged, nonce: 0 };
         let indexes = names.iter().filter_map(|name| name.parse().ok()).map(PartitionIndex);
-        let jobs: Vec<Job> = indexes.map(|index| Job { key: (topic, index), version, list: None }).collect();
+        let jobs: Vec<Job> =
+            indexes.map(|index| Job { key: (topic, index), version, list: None, earlier: None }).collect();
         match jobs.is_empty() {
             true => self.delete(&[], may_delete).await,
             false => self.run(&jobs).await.len() == jobs.len(),
@@ -290,14 +309,16 @@ impl<'a> Sweep<'a> {
     }
 }
 
-/// Returns a partition's garbage. It fails if the segment list is damaged, so that older lists remain.
+/// Returns a partition's garbage. It fails if a segment list is damaged, so that older lists remain.
 async fn find_garbage(bucket: &Bucket, job: Job) -> Result<Vec<RemoteObject>, RemoteError> {
+    let current = job.list.map(|checksum| (job.version, checksum));
+    let earlier = job.earlier.map(|list| (list.version, list.checksum));
     let mut segments = BTreeSet::new();
-    if let Some(checksum) = job.list {
-        let list = bucket.read_list(job.key, job.version, checksum).await?;
+    for (version, checksum) in current.into_iter().chain(earlier) {
+        let list = bucket.read_list(job.key, version, checksum).await?;
         segments.extend(list.segments.iter().map(|segment| segment.id));
     }
     let objects = bucket.list_partition(job.key).await?;
-    let garbage = objects.into_iter().filter(|object| is_garbage(object, job.version, &segments));
+    let garbage = objects.into_iter().filter(|object| is_garbage(object, job.oldest_version(), &segments));
     Ok(garbage.collect())
 }

@@ -2,8 +2,8 @@
 //!
 //! The offsets in a backup are older than its starts, so a group may still need records that the cluster has deleted.
 //! A backup therefore also names the *earlier lists*: replaced segment lists with records that its offsets need, or
-//! those that wait to enter it. A sweep goes by a partition's oldest earlier list instead of its current one. That
-//! spares all later objects too, and deletes them once the offsets have advanced.
+//! those that wait to enter it. A sweep spares a partition's oldest earlier list and all later objects, and
+//! deletes them once the offsets have advanced.
 //!
 //! Only a list that the metadata has named is kept. Any other may be from a copy of the cluster, with other records.
 //! For the same reason, none is taken from a backup that was written before the cluster took over a foreign directory.
@@ -11,9 +11,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::contents::{BackedUpLog, Catalog, EarlierList, Offsets};
-use crate::base::ids::{MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{MetadataIndex, NodeId, Offset};
 use crate::metadata::Image;
-use crate::metadata::remote::{Remote, RemoteLog, RemoteSegments};
+use crate::metadata::remote::Remote;
 use crate::remote::PartitionKey;
 
 /// The most earlier lists in a backup, so that offsets which are held back cannot make it too large to write. Beyond
@@ -105,30 +105,14 @@ fn select_lists(log: &BackedUpLog, older: impl Iterator<Item = BackedUpLog>, nee
 }
 
 /// The oldest earlier list of each partition in the newest backup.
-#[derive(Default)]
-pub(crate) struct OldestLists(BTreeMap<PartitionKey, EarlierList>);
+pub(crate) type OldestLists = BTreeMap<PartitionKey, EarlierList>;
 
-impl OldestLists {
-    pub(super) fn of(catalog: &Catalog) -> Self {
-        let mut oldest = BTreeMap::new();
-        for (id, topic) in &catalog.topics {
-            for (index, log) in &topic.logs {
-                oldest.extend(log.earlier.first().map(|list| ((*id, *index), *list)));
-            }
+pub(super) fn list_oldest(catalog: &Catalog) -> OldestLists {
+    let mut oldest = OldestLists::new();
+    for (id, topic) in &catalog.topics {
+        for (index, log) in &topic.logs {
+            oldest.extend(log.earlier.first().map(|list| ((*id, *index), *list)));
         }
-        Self(oldest)
     }
-
-    /// Returns the logs of `remote`, each with the version and the segment list by which it may be swept.
-    pub(crate) fn hold_back(&self, remote: &Remote) -> impl Iterator<Item = (TopicId, PartitionIndex, RemoteLog)> {
-        remote.logs().map(move |(topic, index, mut log)| {
-            if let Some(oldest) = self.0.get(&(topic, index))
-                && Some(oldest.version) < log.version
-            {
-                log.version = Some(oldest.version);
-                log.segments = Some(RemoteSegments { list: oldest.checksum, ..log.segments.unwrap_or_default() });
-            }
-            (topic, index, log)
-        })
-    }
+    oldest
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::State;
 use super::codec::{decode, encode};
 use super::contents::{Backup, Catalog, Cleanup, EarlierList, Offsets, Protection, find_schemas_topic};
-use super::earlier_lists::{History, Needs, OldestLists, keep_needed};
+use super::earlier_lists::{History, Needs, keep_needed, list_oldest};
 use super::files::{BACKUPS_PREFIX, BackupFile};
 use super::offsets::{OffsetTracker, combine};
 use super::schemas::CompactedRecords;
@@ -295,7 +295,7 @@ fn back_up(image: &Image, previous: &Catalog, history: &History, need: i64) -> (
 }
 
 #[test]
-fn replaced_lists_are_kept_and_not_swept_until_the_offsets_have_passed_them() {
+fn replaced_lists_are_kept_until_the_offsets_have_passed_them() {
     let mut image = source_image();
     let store = RemoteStore::created(NodeId(1), "cluster", 7, MetadataIndex(1));
     apply(&mut image, MetadataRecord::Remote(RemoteRecord::StoreSet(Arc::new(store))));
@@ -312,12 +312,11 @@ fn replaced_lists_are_kept_and_not_swept_until_the_offsets_have_passed_them() {
     // Another keeper continues from that backup alone.
     history.observe(NodeId(2), &image);
     assert!(history.list_until(image.applied()).is_empty(), "only the keeper knows that its lists still exist");
-    for (need, expected, swept) in [(5, vec![10, 20], 10), (10, vec![20], 20), (20, vec![], 30), (30, vec![], 30)] {
+    for (need, expected) in [(5, vec![10, 20]), (10, vec![20]), (20, vec![]), (30, vec![])] {
         let (catalog, versions) = back_up(&image, &first, &history, need);
         assert_eq!(versions, expected, "{need}");
-        let oldest = OldestLists::of(&catalog);
-        let versions: Vec<u64> = oldest.hold_back(image.remote()).map(|(.., log)| log.version.unwrap().nonce).collect();
-        assert_eq!(versions, [swept, 10], "{need}");
+        let oldest = list_oldest(&catalog).get(&(INPUT, FIRST)).map(|list| list.version.nonce);
+        assert_eq!(oldest, expected.first().copied(), "{need}");
     }
 
     // The start passes the remote end, so the log has no current list.
