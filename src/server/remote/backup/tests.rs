@@ -324,6 +324,23 @@ fn replaced_lists_are_kept_until_the_offsets_have_passed_them() {
     assert_eq!(back_up(&image, &first, &history, 22).1, [30]);
 }
 
+#[test]
+fn changes_of_other_partitions_do_not_displace_a_replaced_list() {
+    let mut image = source_image();
+    let store = RemoteStore::created(NodeId(1), "cluster", 7, MetadataIndex(1));
+    apply(&mut image, MetadataRecord::Remote(RemoteRecord::StoreSet(Arc::new(store))));
+    let mut history = History::default();
+    let inputs = [(INPUT, 10, 20), (INPUT, 25, 30)];
+    for (topic, start, end) in inputs.into_iter().chain((1..2_000).map(|start| (OUTPUT, start, 2_000))) {
+        set_log(&mut image, topic, RemoteLog { start: Offset(start), ..uploaded_to(end) });
+        history.observe(NodeId(1), &image);
+    }
+    assert_eq!(back_up(&image, &source_catalog(), &history, 5).1, [10, 20]);
+
+    history.forget_until(image.applied());
+    assert!(history.list_until(image.applied()).is_empty(), "a sweep may now delete what the backup does not name");
+}
+
 #[tokio::test]
 async fn a_keeper_continues_only_from_a_backup_of_its_own_cluster() {
     let sole = RemoteStore::created(NodeId(1), "cluster", 7, MetadataIndex(1));
