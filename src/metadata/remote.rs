@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 
 use super::hash::{Digest, DigestKind};
@@ -265,6 +266,17 @@ impl Remote {
 
     pub fn is_purged(&self, topic: TopicId) -> bool {
         self.0.purged.contains(&topic)
+    }
+
+    /// Returns the logs that are new or have changed since `old`. It skips what the two share, so it is cheap.
+    pub(crate) fn logs_set_since<'a>(
+        &'a self,
+        old: &'a Self,
+    ) -> impl Iterator<Item = ((TopicId, PartitionIndex), RemoteLog)> {
+        old.0.logs.diff(&self.0.logs).filter_map(|item| match item {
+            DiffItem::Add(key, log) | DiffItem::Update { new: (key, log), .. } => Some((*key, *log)),
+            DiffItem::Remove(..) => None,
+        })
     }
 
     /// Returns the partitions whose logs differ from those in `old`, by topic.

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tracing::debug;
 
 use self::contents::{Backup, Catalog, Cleanup, Protection};
-use self::earlier_lists::{OldestLists, keep_needed, list_oldest};
+use self::earlier_lists::{OldestLists, SeenLogs, keep_needed, list_oldest};
 use self::files::{BACKUPS_PREFIX, BackupFile};
 use self::local_client::connect_locally;
 use self::offsets::OffsetTracker;
@@ -34,7 +34,7 @@ use crate::base::counts::count_of;
 use crate::base::error::HintedError;
 use crate::broker::Broker;
 use crate::metadata::Image;
-use crate::metadata::remote::{Remote, RemoteStore};
+use crate::metadata::remote::RemoteStore;
 use crate::remote::{Bucket, RemoteError};
 use crate::server::lazy_reactor::LazyReactor;
 
@@ -72,14 +72,14 @@ struct State {
 
 impl Backups {
     /// Writes a backup of `image`, unless nothing has changed. After a success, the newest backup in the store names
-    /// the remote logs of `image` or later ones. `seen` is the metadata since the last success. The call may be
+    /// the remote logs of `image` or later ones. `seen` has the logs since the last success. The call may be
     /// cancelled.
     pub(super) async fn advance(
         &mut self,
         broker: &Broker,
         bucket: &Bucket,
         image: &Arc<Image>,
-        seen: Vec<Remote>,
+        seen: SeenLogs,
     ) -> Result<(), HintedError> {
         let reactor = self.reactor.get_or_insert_with(|| LazyReactor::background(broker.world(), "remote-backup"));
         let mut state = self.state.clone();
@@ -110,7 +110,7 @@ impl State {
         broker: &Broker,
         bucket: &Bucket,
         image: &Image,
-        seen: &[Remote],
+        seen: &SeenLogs,
     ) -> Result<(), HintedError> {
         let store = image.remote().store().ok_or("the cluster has no directory in the store yet")?;
         let name = BackupFile::name_prefix(store.claim.number, image.applied());

@@ -8,20 +8,20 @@
 //! Only a list that the metadata has named is kept. Any other may be from a copy of the cluster, with other records.
 //! For the same reason, none is taken from a backup that was written before the cluster took over a foreign directory.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use super::contents::{BackedUpLog, Catalog, EarlierList, Offsets};
 use crate::base::ids::{MetadataIndex, NodeId, Offset};
 use crate::metadata::Image;
-use crate::metadata::remote::Remote;
+use crate::metadata::remote::{Remote, UploadId};
 use crate::remote::PartitionKey;
 
 /// The most earlier lists in a backup, so that offsets which are held back cannot make it too large to write. Beyond
 /// that, each partition gives up its oldest ones, and a restore reports the gap.
 const MAX_EARLIER_LISTS: usize = 500_000;
 
-/// The most changes of the metadata that are remembered between two backups. They share most of their memory.
-const MAX_HISTORY: usize = 1_000;
+/// The most lists that are remembered between two backups. A restore reports the gap if it needs a further one.
+const MAX_SEEN_LISTS: usize = 100_000;
 
 /// The first offset that any group needs, in each partition.
 pub(crate) type Needs = BTreeMap<PartitionKey, Offset>;
@@ -39,37 +39,55 @@ pub(crate) fn list_needs<'a>(readings: impl IntoIterator<Item = &'a Offsets>) ->
     needs
 }
 
-/// The metadata that the keeper has seen since its last backup, oldest first. A segment can be uploaded and deleted
-/// between two backups, so that neither has it in its current list.
+/// States of each partition's log, oldest first.
+pub(crate) type SeenLogs = BTreeMap<PartitionKey, Vec<BackedUpLog>>;
+
+/// The segment lists that the keeper has seen since its last backup. A segment can be uploaded and deleted between two
+/// backups, so that neither has it in its current list.
 #[derive(Default)]
-pub(crate) struct History(VecDeque<(MetadataIndex, Remote)>);
+pub(crate) struct History {
+    last: Remote,
+    /// The index and the log with which each list was seen first.
+    lists: BTreeMap<(PartitionKey, UploadId), (MetadataIndex, BackedUpLog)>,
+}
 
 impl History {
     /// Forgets everything unless `node` is the keeper, because another keeper may delete the lists.
     pub(crate) fn observe(&mut self, node: NodeId, image: &Image) {
         let remote = image.remote();
         if remote.store().is_none_or(|store| store.keeper != node) {
-            self.0.clear();
-        } else if self.0.back().is_none_or(|(_, last)| !last.is_same(remote)) {
-            if self.0.len() == MAX_HISTORY {
-                self.0.pop_front();
+            *self = Self::default();
+            return;
+        }
+
+        // Recovered metadata can name a list that was deleted long ago.
+        let last = std::mem::replace(&mut self.last, remote.clone());
+        for (key, log) in remote.logs_set_since(&last).filter(|(_, log)| !log.is_recovered) {
+            let log = BackedUpLog::from(log);
+            if let Some(list) = log.list.filter(|_| self.lists.len() < MAX_SEEN_LISTS) {
+                self.lists.entry((key, list.version)).or_insert((image.applied(), log));
             }
-            self.0.push_back((image.applied(), remote.clone()));
         }
     }
 
-    pub(crate) fn list_until(&self, index: MetadataIndex) -> Vec<Remote> {
-        self.0.iter().take_while(|(seen, _)| *seen <= index).map(|(_, remote)| remote.clone()).collect()
+    pub(crate) fn list_until(&self, index: MetadataIndex) -> SeenLogs {
+        let mut logs = SeenLogs::new();
+        for ((key, _), (seen, log)) in &self.lists {
+            if *seen <= index {
+                logs.entry(*key).or_default().push(log.clone());
+            }
+        }
+        logs
     }
 
     pub(crate) fn forget_until(&mut self, index: MetadataIndex) {
-        self.0.retain(|(seen, _)| *seen > index);
+        self.lists.retain(|_, (seen, _)| *seen > index);
     }
 }
 
 /// Adds the earlier lists to `catalog`, and returns how many partitions have any. They come from the newest backup,
-/// whose catalog is `previous`, and from the metadata that was `seen` since. No sweep has deleted any of those.
-pub(super) fn keep_needed(catalog: &mut Catalog, previous: Option<&Catalog>, seen: &[Remote], needs: &Needs) -> u64 {
+/// whose catalog is `previous`, and from the logs that were `seen` since. No sweep has deleted any of those.
+pub(super) fn keep_needed(catalog: &mut Catalog, previous: Option<&Catalog>, seen: &SeenLogs, needs: &Needs) -> u64 {
     let mut passed = needs.clone();
     passed.retain(|key, need| catalog.log(*key).is_some_and(|log| *need < log.start));
     let limit = MAX_EARLIER_LISTS / passed.len().max(1);
@@ -78,10 +96,8 @@ pub(super) fn keep_needed(catalog: &mut Catalog, previous: Option<&Catalog>, see
     for ((topic, index), need) in passed {
         let Some(log) = catalog.topics.get_mut(&topic).and_then(|topic| topic.logs.get_mut(&index)) else { continue };
         let backed_up = previous.and_then(|previous| previous.log((topic, index))).cloned();
-
-        // Recovered metadata can name a list that was deleted long ago.
-        let later = seen.iter().filter_map(|remote| remote.live_log(topic, index)).filter(|old| !old.is_recovered);
-        let mut earlier = select_lists(log, backed_up.into_iter().chain(later.map(BackedUpLog::from)), need);
+        let later = seen.get(&(topic, index)).into_iter().flatten().cloned();
+        let mut earlier = select_lists(log, backed_up.into_iter().chain(later), need);
         log.earlier = earlier.split_off(earlier.len().saturating_sub(limit));
         partitions += u64::from(!log.earlier.is_empty());
     }
