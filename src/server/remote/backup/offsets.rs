@@ -7,7 +7,8 @@
 //! The starts in a backup are newer than its offsets. A reading therefore has the starts from *before* the offsets,
 //! which show which deleted records a group still needs. `earlier_lists.rs` keeps those in the store.
 //!
-//! A pending reading is kept until it is reached. A newer one would never be reached while uploads lag behind.
+//! A pending reading is kept until it is reached. A newer one would never be reached while uploads lag behind. It is
+//! dropped after an unclean election, because other records could then reach its ends, and its offsets would skip them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use super::contents::Offsets;
 use super::earlier_lists::{Needs, list_needs};
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
-use crate::base::ids::{MetadataIndex, Offset, TopicId};
+use crate::base::ids::{LeaderEpoch, MetadataIndex, Offset, TopicId};
 use crate::broker::Broker;
 use crate::client::KafkaCluster;
 use crate::kafka_wire::Text;
@@ -29,8 +30,16 @@ use crate::server::mirror::{ClusterReader, CommittedOffsets};
 #[derive(Clone, Default)]
 pub(crate) struct OffsetTracker {
     published: Option<Arc<Offsets>>,
-    /// A reading that has not been reached, and the index of an image that has all of its topics.
-    pending: Option<(Arc<Offsets>, MetadataIndex)>,
+    pending: Option<Arc<PendingReading>>,
+}
+
+/// A reading that has not been reached.
+struct PendingReading {
+    offsets: Arc<Offsets>,
+    /// The index of an image that has all of its topics.
+    index: MetadataIndex,
+    /// The latest unclean epochs from before the reading, for the partitions that it waits for.
+    unclean_epochs: BTreeMap<PartitionKey, LeaderEpoch>,
 }
 
 impl OffsetTracker {
@@ -46,7 +55,7 @@ impl OffsetTracker {
 
     /// Returns what the offsets need that are in a backup, or may yet enter one.
     pub(super) fn needs(&self) -> Needs {
-        let pending = self.pending.as_ref().map(|(offsets, _)| &**offsets);
+        let pending = self.pending.as_ref().map(|pending| &*pending.offsets);
         list_needs(self.published.as_deref().into_iter().chain(pending))
     }
 
@@ -66,36 +75,43 @@ impl OffsetTracker {
         let known: BTreeSet<Text> = self.published.iter().flat_map(|offsets| offsets.groups.keys().cloned()).collect();
         match Box::pin(read(broker, cluster, &known)).await {
             Ok((offsets, index)) => {
-                self.set_pending(offsets, index);
+                self.set_pending(offsets, image, index);
                 self.publish_if_reached(image)
             }
             Err(error) => Some(format!("failed to read the offsets of the groups: {}", error.message)),
         }
     }
 
-    pub(super) fn set_pending(&mut self, offsets: Offsets, index: MetadataIndex) {
-        self.pending = Some((Arc::new(offsets), index));
+    /// `before` is an image from before the reading, and `index` is that of one from after it.
+    pub(super) fn set_pending(&mut self, offsets: Offsets, before: &Image, index: MetadataIndex) {
+        let unclean_epochs = list_unclean_epochs(&offsets, before);
+        self.pending = Some(Arc::new(PendingReading { offsets: Arc::new(offsets), index, unclean_epochs }));
     }
 
-    /// Returns the reason if the pending reading must go on waiting.
+    /// Returns the reason if the pending reading must go on waiting, or was dropped.
     pub(super) fn publish_if_reached(&mut self, image: &Image) -> Option<String> {
-        let (offsets, index) = self.pending.as_ref()?;
+        let pending = self.pending.clone()?;
         // In an older image, a new topic would seem to be deleted.
-        if image.applied() < *index {
+        if image.applied() < pending.index {
             return Some("newer offsets wait for the next round".to_owned());
         }
-        if let Some(((topic, index), end)) = find_lag(offsets, image) {
+        let unclean_epochs = list_unclean_epochs(&pending.offsets, image);
+        if unclean_epochs.iter().any(|(key, epoch)| pending.unclean_epochs.get(key) != Some(epoch)) {
+            self.pending = None;
+            return Some("the offsets are read again after an unclean election".to_owned());
+        }
+        if let Some(((topic, index), end)) = find_lag(&pending.offsets, image) {
             let name = image.topics().get(topic).map_or("", |topic| &*topic.name);
             return Some(format!("newer offsets wait until {name}-{index} has been uploaded up to offset {end}"));
         }
-        self.published = self.pending.take().map(|(offsets, _)| offsets);
+        self.published = self.pending.take().map(|pending| Arc::clone(&pending.offsets));
         None
     }
 
-    /// Returns whether the partition that holds the reading back has been truncated below its end, as by an unclean
-    /// election. It would then hold it back for as long as it stays idle.
+    /// Returns whether the partition that holds the reading back has been truncated below its end. It would then hold
+    /// it back for as long as it stays idle.
     async fn has_lost_records(&self, cluster: &KafkaCluster, image: &Image) -> bool {
-        let Some((key, end)) = self.pending.as_ref().and_then(|(offsets, _)| find_lag(offsets, image)) else {
+        let Some((key, end)) = self.pending.as_ref().and_then(|pending| find_lag(&pending.offsets, image)) else {
             return false;
         };
         let names = BTreeSet::from_iter(image.topics().get(key.0).map(|topic| Text::from(&*topic.name)));
@@ -174,6 +190,15 @@ fn find_lag(offsets: &Offsets, image: &Image) -> Option<(PartitionKey, Offset)> 
         remote_end < end && is_uploaded(image, topic)
     };
     offsets.ends.iter().map(|(key, end)| (*key, *end)).find(is_behind)
+}
+
+/// Returns the epoch of the latest unclean election of each partition that a reading waits for, if it has had one.
+fn list_unclean_epochs(offsets: &Offsets, image: &Image) -> BTreeMap<PartitionKey, LeaderEpoch> {
+    let find_epoch = |key: &PartitionKey| {
+        let partition = image.topics().get(key.0)?.partition(key.1)?;
+        Some((*key, partition.state.unclean_epoch?))
+    };
+    offsets.ends.keys().filter_map(find_epoch).collect()
 }
 
 /// Returns whether the new records of a topic reach the store. No offset can wait for those of any other topic.

@@ -13,7 +13,7 @@ use super::files::{BACKUPS_PREFIX, BackupFile};
 use super::offsets::{OffsetTracker, combine};
 use super::schemas::CompactedRecords;
 use crate::base::clock::WallMillis;
-use crate::base::ids::{ClusterId, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};
+use crate::base::ids::{ClusterId, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::object_store::tests::MemoryStore;
 use crate::coordinator::LogRecord;
 use crate::coordinator::registry::noop_record;
@@ -23,6 +23,7 @@ use crate::metadata::configs::{ConfigScope, REMOTE_COPY_DISABLE, REMOTE_STORAGE_
 use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorRecord};
 use crate::metadata::partitions::Partition;
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
+use crate::metadata::record::PartitionChange;
 use crate::metadata::remote::{Checksum, RemoteLog, RemoteRecord, RemoteSegments, RemoteStore, UploadId};
 use crate::metadata::{Image, MetadataRecord};
 use crate::remote::Bucket;
@@ -220,7 +221,7 @@ fn offsets_wait_until_every_uploading_topic_has_reached_its_end() {
     for (name, change, is_published) in cases {
         let mut image = source_image();
         let mut tracker = OffsetTracker::default();
-        tracker.set_pending(reading(20), image.applied());
+        tracker.set_pending(reading(20), &image, image.applied());
         change(&mut image);
         assert_eq!(tracker.publish_if_reached(&image).is_none(), is_published, "{name}");
         assert_eq!(tracker.published(&image).is_some(), is_published, "{name}");
@@ -231,9 +232,33 @@ fn offsets_wait_until_every_uploading_topic_has_reached_its_end() {
 fn offsets_are_not_published_with_an_image_that_may_lack_their_topics() {
     let image = source_image();
     let mut tracker = OffsetTracker::default();
-    tracker.set_pending(reading(10), MetadataIndex(image.applied().0 + 1));
+    tracker.set_pending(reading(10), &image, MetadataIndex(image.applied().0 + 1));
     assert!(tracker.publish_if_reached(&image).is_some());
     assert_eq!(tracker.published(&image), None);
+}
+
+#[test]
+fn a_reading_is_dropped_if_other_records_may_have_reached_its_ends() {
+    let elect = |image: &mut Image, topic: TopicId, epoch: i32| {
+        let mut state = image.topics().get(topic).unwrap().partition(FIRST).unwrap().state;
+        state.partition_epoch = state.partition_epoch.next();
+        state.unclean_epoch = Some(LeaderEpoch(epoch));
+        let changes = vec![PartitionChange { partition: FIRST, state }];
+        apply(image, MetadataRecord::PartitionsChanged { topic, changes });
+    };
+    for (case, topic, is_published) in [("input", INPUT, false), ("output", OUTPUT, false), ("plain", PLAIN, true)] {
+        // An election from before the reading does not matter.
+        let mut image = source_image();
+        elect(&mut image, INPUT, 1);
+        let mut tracker = OffsetTracker::default();
+        tracker.set_pending(reading(20), &image, image.applied());
+
+        elect(&mut image, topic, 2);
+        set_log(&mut image, OUTPUT, uploaded_to(20));
+        assert_eq!(tracker.publish_if_reached(&image).is_none(), is_published, "{case}");
+        assert_eq!(tracker.published(&image).is_some(), is_published, "{case}");
+        assert_eq!(tracker.publish_if_reached(&image), None, "{case}: nothing should be pending");
+    }
 }
 
 #[test]
@@ -280,7 +305,7 @@ fn published_and_pending_offsets_need_records_unless_they_were_behind_the_start(
         let at = |offset| Offsets { groups: committed(&[(INPUT, offset)]), ..reading(20) };
         let mut tracker = OffsetTracker::default();
         tracker.adopt(Some(Arc::new(at(published))));
-        tracker.set_pending(at(pending), MetadataIndex(1));
+        tracker.set_pending(at(pending), &Image::default(), MetadataIndex(1));
         assert_eq!(tracker.needs().get(&(INPUT, FIRST)).map(|need| need.0), expected, "{published}, {pending}");
     }
 }
