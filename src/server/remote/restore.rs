@@ -10,6 +10,7 @@
 //! - `source.rs` finds the backup, and follows a source that is still running.
 //! - `segments.rs` selects the records, and `copy.rs` copies them.
 //! - `plan.rs` decides about topics, settings and schemas, `access.rs` about ACLs, and `positions.rs` about offsets.
+//! - `retention.rs` keeps the input that those offsets point at from expiring.
 //! - `apply.rs` changes the cluster, `audit.rs` records that, and `report.rs` describes the result.
 
 mod access;
@@ -19,12 +20,13 @@ mod copy;
 mod plan;
 mod positions;
 mod report;
+mod retention;
 mod segments;
 mod source;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,8 +45,10 @@ use super::backup::earlier_lists::list_needs;
 use crate::base::error::HintedError;
 use crate::base::ids::{Offset, TopicId};
 use crate::broker::Broker;
+use crate::config::key;
 use crate::grpc::admin::{RestoreClusterRequest, RestoreProgress, RestoreReport};
 use crate::metadata::Image;
+use crate::metadata::configs::ConfigScope;
 use crate::metadata::record::RecordOrigin;
 use crate::remote::Bucket;
 use crate::server::audit::Outcome;
@@ -113,7 +117,7 @@ async fn run(
     let plan = Plan::new(catalog, &image, &request.skip_topics)?;
     let mut acls = access::plan_access(catalog, &plan, &image, protection)?;
     let restores_schemas = Box::pin(target.check_schemas(&backup.schemas, &plan)).await?;
-    Box::pin(restore_topics(&target, &source, &plan, None)).await?;
+    Box::pin(restore_topics(&target, &source, &plan, None, &BTreeSet::new())).await?;
     let mut offsets = Box::pin(source.choose_offsets(&bucket, plan.is_resumed, false)).await?;
     let accepts_loss = request.accept_loss;
     let mut ranges = Box::pin(find_ranges(&source, &image, &plan, offsets.as_deref(), accepts_loss)).await?;
@@ -155,7 +159,8 @@ async fn run(
 
         begin("creating topics");
         Box::pin(source.choose_offsets(&bucket, plan.is_resumed, true)).await?;
-        Box::pin(restore_topics(&target, &source, &plan, Some(&logs))).await?;
+        let lifted = retention::list_lifted(catalog, &image, offsets.as_deref(), &ranges, world.clock.now());
+        Box::pin(restore_topics(&target, &source, &plan, Some(&logs), &lifted)).await?;
         Box::pin(target.create_empty_topics(catalog, &plan)).await?;
 
         // A restore on another broker may have created some of the topics from an older backup.
@@ -177,6 +182,8 @@ async fn run(
     report.acls -= acls.omitted;
     report.warnings.extend(acls.warning.into_iter().chain(source.first.warning.clone()).chain(signs_of_copies));
     report.missing.extend(acls.missing.into_iter().chain(target.missing));
+    let lifted = retention::list_lifted(catalog, &broker.image(), offsets.as_deref(), &ranges, world.clock.now());
+    report::add_lifted(&mut report, catalog, &lifted);
     Ok(report)
 }
 
@@ -230,17 +237,30 @@ async fn restore_topics(
     source: &Source,
     plan: &Plan,
     logs: Option<&CopiedLogs>,
+    lifted: &BTreeSet<TopicId>,
 ) -> Result<(), HintedError> {
     let image = target.current_image().await?;
     let defaults = Cleanup::resolve(target.broker, &image, TopicId::default());
     let no_logs = BTreeMap::new();
     for id in plan.list_new_tiered() {
         let topic = &source.first.backup.catalog.topics[&id];
-        let command = plan::build_restore(id, topic, defaults, logs.unwrap_or(&no_logs));
+        let mut configs = plan::choose_settings(topic, defaults);
+        if lifted.contains(&id) {
+            configs.extend(retention::lift(topic, resolve_local_defaults(target.broker, &image)));
+        }
+        let command = plan::build_restore(id, topic, configs, logs.unwrap_or(&no_logs));
         if let Some(rejection) = target.submit(&command.dry_run_if(logs.is_none())).await? {
             let error = HintedError::new(format!("cannot create topic {}: {}", topic.name, rejection.message));
             return Err(error.with_hint(plan::skip_hint(&topic.name)));
         }
     }
     Ok(())
+}
+
+/// Returns the `local.retention.ms` and `local.retention.bytes` that a topic inherits here.
+fn resolve_local_defaults(broker: &Broker, image: &Image) -> [i64; 2] {
+    let dynamic = |name: &str| image.configs().value(&ConfigScope::Cluster, name)?.trim().parse::<i64>().ok();
+    let ms = broker.settings().number(key!("log.local.retention.ms"));
+    let bytes = broker.settings().number(key!("log.local.retention.bytes"));
+    [dynamic("log.local.retention.ms").unwrap_or(ms), dynamic("log.local.retention.bytes").unwrap_or(bytes)]
 }

@@ -9,7 +9,7 @@ use crate::config::internal_topics::SCHEMAS;
 use crate::controller::{Command, ConfigAlteration, ConfigOperation, ConfigTarget};
 use crate::coordinator::LogRecord;
 use crate::metadata::Image;
-use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_COPY_DISABLE};
+use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope};
 use crate::metadata::remote::RemoteLog;
 use crate::remote::PartitionKey;
 use crate::server::remote::backup::contents::{BackedUpTopic, Catalog, Cleanup, Settings};
@@ -91,32 +91,19 @@ pub(super) fn skip_hint(topic: &str) -> String {
     format!("to restore everything else, add `--skip-topic {topic}`")
 }
 
-/// Builds the command that creates a tiered topic. `defaults` is how this cluster cleans up a topic without settings.
+/// Builds the command that creates a tiered topic.
 pub(super) fn build_restore(
     id: TopicId,
     topic: &BackedUpTopic,
-    defaults: Cleanup,
+    configs: Settings,
     logs: &BTreeMap<PartitionKey, RemoteLog>,
 ) -> Command {
     let partitions = (0..topic.partitions).map(|index| logs.get(&(id, PartitionIndex(index as i32))).copied());
-    let mut configs = choose_settings(topic, defaults);
-
-    // Retention may have deleted those records at the source. It would do so again before any group has read them.
-    let has_deleted_records =
-        topic.logs.iter().any(|(index, log)| logs.get(&(id, *index)).is_some_and(|copy| copy.start < log.start));
-    if has_deleted_records && find_retention_to_lift(topic).is_some() {
-        configs.extend(["retention.ms", "retention.bytes"].map(|key| (key.to_owned(), "-1".to_owned())));
-    }
     Command::RestoreRemoteTopic { name: topic.name.clone(), id, configs, partitions: partitions.collect() }
 }
 
-/// Returns the `retention.ms` and `retention.bytes` that a topic gives up if it gets deleted records back. While
-/// copying is disabled, they must match the local limits, and so cannot change.
-pub(super) fn find_retention_to_lift(topic: &BackedUpTopic) -> Option<(i64, i64)> {
-    topic.cleanup.retention.filter(|limits| *limits != (-1, -1) && !topic.has_flag(REMOTE_COPY_DISABLE))
-}
-
 /// Returns a topic's own settings, and those that it needs here to keep the records that it kept at the source.
+/// `defaults` is how this cluster cleans up a topic without settings.
 pub(super) fn choose_settings(topic: &BackedUpTopic, defaults: Cleanup) -> Settings {
     let policy = |cleanup: Cleanup| match (cleanup.is_compacted, cleanup.retention.is_some()) {
         (true, true) => "compact,delete",

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::ops::Range;
 
-use super::plan::{Action, DEAD_LETTER_SETTINGS, Plan, find_retention_to_lift};
+use super::plan::{Action, DEAD_LETTER_SETTINGS, Plan};
 use super::positions::{Position, Ranges, list_positions};
 use crate::base::clock::WallMillis;
 use crate::base::counts::count_of;
@@ -168,29 +168,36 @@ fn describe_deleted(catalog: &Catalog, offsets: &Offsets, ranges: &Ranges) -> Op
     ))
 }
 
-/// Names the partitions that get deleted records back, and the retention that their topics give up for that.
-fn describe_undeleted(catalog: &Catalog, offsets: &Offsets, ranges: &Ranges) -> Vec<String> {
+/// Names the partitions that get deleted records back.
+fn describe_undeleted(catalog: &Catalog, offsets: &Offsets, ranges: &Ranges) -> Option<String> {
     let mut undeleted = Vec::new();
-    let mut topics = BTreeSet::new();
     for key in list_needs([offsets]).into_keys() {
         let Some((log, range)) = catalog.log(key).zip(ranges.get(&key)) else { continue };
         if !range.is_empty() && range.start < log.start {
             undeleted.push(format!("{} before offset {}", name_partition(catalog, key), log.start));
-            topics.insert(key.0);
         }
     }
-    let Some(list) = list_first(&undeleted) else { return Vec::new() };
-    let mut warnings =
-        vec![format!("some records that the source has deleted come back, because a group still needs them: {list}")];
-    for topic in topics.iter().map(|id| &catalog.topics[id]) {
-        let Some((ms, bytes)) = find_retention_to_lift(topic) else { continue };
+    let list = list_first(&undeleted)?;
+    Some(format!("some records that the source has deleted come back, because a group still needs them: {list}"))
+}
+
+/// Adds the topics whose retention is lifted. Nothing else reminds the user of them, so call this last.
+pub(super) fn add_lifted(report: &mut RestoreReport, catalog: &Catalog, lifted: &BTreeSet<TopicId>) {
+    let mut names = Vec::new();
+    for topic in lifted.iter().map(|id| &catalog.topics[id]) {
+        let Some((ms, bytes)) = topic.cleanup.retention else { continue };
         let name = &topic.name;
-        warnings.push(format!(
-            "topic {name} gets an unlimited retention, so that those records stay. Once its groups have caught up, run \
+        let reason = format!(
+            "it would delete input before the groups have read it; once they have caught up, run \
              `dohle topic alter {name} --config retention.ms={ms} --config retention.bytes={bytes}`"
-        ));
+        );
+        report.missing.push(not_restored(format!("the retention of {name}"), &reason));
+        names.push(name);
     }
-    warnings
+    if let Some(list) = list_first(&names) {
+        let warning = format!("these topics grow without limit until you set their retention again: {list}");
+        report.warnings.push(warning);
+    }
 }
 
 fn name_gap(catalog: &Catalog, (key, gap): &(PartitionKey, Range<Offset>)) -> String {

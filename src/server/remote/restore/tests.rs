@@ -9,16 +9,17 @@ use tokio::sync::watch;
 use super::access::{check_protection, plan_access};
 use super::audit::list_changes;
 use super::copy::{CopiedLogs, Copier};
-use super::plan::{Action, Plan, build_restore, choose_settings, list_missing_schemas, list_settings};
+use super::plan::{Action, Plan, choose_settings, list_missing_schemas, list_settings};
 use super::positions::{Ranges, list_partitions, list_positions};
-use super::report::{check_gaps, describe};
+use super::report::{add_lifted, check_gaps, describe};
+use super::retention::{lift, list_lifted};
 use super::source::Source;
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
 use crate::base::ids::{LeaderEpoch, MetadataIndex, Offset, TopicId, Uuid};
 use crate::base::object_store::tests::MemoryStore;
 use crate::controller::{Command, ConfigOperation, CreateAcls};
-use crate::grpc::admin::RestoreProgress;
+use crate::grpc::admin::{RestoreProgress, RestoreReport};
 use crate::log::EpochStart;
 use crate::metadata::Image;
 use crate::metadata::acls::{Acl, Effect, Operation, PatternType, ResourceType};
@@ -413,19 +414,57 @@ fn a_copy_that_ends_before_deleted_records_of_the_reading_has_a_gap() {
 }
 
 #[test]
-fn retention_cannot_delete_the_records_again_that_come_back_for_a_group() {
-    let backup = trimmed_backup();
-    for (start, is_lifted) in [(8, false), (2, true)] {
-        let logs = CopiedLogs::from([(KEY, RemoteLog { start: Offset(start), ..Default::default() })]);
-        let command = build_restore(INPUT, &backup.catalog.topics[&INPUT], WEEK, &logs);
-        let Command::RestoreRemoteTopic { configs, .. } = &command else { panic!("it should restore the topic") };
-        assert_eq!(configs.get("retention.ms").map(String::as_str), is_lifted.then_some("-1"));
-
-        let offsets = Offsets { groups: committed(&[(INPUT, start)]), ..Default::default() };
+fn retention_cannot_delete_restored_input_before_a_group_has_read_it() {
+    const DAY: i64 = 86_400_000;
+    let catalog = trimmed_backup().catalog;
+    for (case, offset, start, age, is_lifted) in [
+        ("the input is recent", 8, 8, 5 * DAY, false),
+        ("it expires within a day", 8, 8, 6 * DAY + 1, true),
+        ("the group has read all of it", 10, 8, 9 * DAY, false),
+        ("the source has deleted it", 2, 2, 0, true),
+    ] {
+        let offsets = Offsets { groups: committed(&[(INPUT, offset)]), ..Default::default() };
         let ranges = Ranges::from([(KEY, Offset(start)..Offset(10))]);
-        let report = describe(&backup, &plan_with(&[], &[]).unwrap(), Some(&offsets), &ranges, WallMillis(0));
+        let lifted = list_lifted(&catalog, &Image::default(), Some(&offsets), &ranges, WallMillis(age));
+        assert_eq!(lifted.contains(&INPUT), is_lifted, "{case}");
+
+        let mut report = RestoreReport::default();
+        add_lifted(&mut report, &catalog, &lifted);
         let undo = "dohle topic alter input --config retention.ms=604800000";
-        assert_eq!(report.warnings.iter().any(|warning| warning.contains(undo)), is_lifted, "{report:?}");
+        assert_eq!(report.missing.iter().any(|missing| missing.reason.contains(undo)), is_lifted, "{case}");
+        assert_eq!(report.warnings.len(), usize::from(is_lifted), "{case}");
+    }
+}
+
+#[test]
+fn a_repeated_restore_reports_a_lifted_retention_for_as_long_as_it_lasts() {
+    let catalog = trimmed_backup().catalog;
+    let offsets = Offsets { groups: committed(&[(INPUT, 2)]), ..Default::default() };
+    let ranges = Ranges::from([(KEY, Offset(2)..Offset(10))]);
+    let mut image = Image::default();
+    create_topic(&mut image, INPUT, "input");
+    set(&mut image, ConfigScope::Topic(INPUT), "retention.bytes", "-1");
+    for (ms, is_lifted) in [("-1", true), ("604800000", false)] {
+        set(&mut image, ConfigScope::Topic(INPUT), "retention.ms", ms);
+        let lifted = list_lifted(&catalog, &image, Some(&offsets), &ranges, WallMillis(0));
+        assert_eq!(lifted.contains(&INPUT), is_lifted, "{ms}");
+    }
+}
+
+#[test]
+fn a_lifted_retention_leaves_the_local_limits_as_they_were() {
+    let copy_disabled = vec![("remote.log.copy.disable", "true"), ("local.retention.ms", "604800000")];
+    for (own, default, expected) in [
+        (vec![], -2, Some("604800000")),
+        (vec![], 5, None),
+        (vec![("local.retention.ms", "5")], -2, None),
+        (vec![("local.retention.ms", "-2")], 5, Some("604800000")),
+        (copy_disabled, -2, Some("-2")),
+    ] {
+        let settings = own.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+        let lifted = lift(&BackedUpTopic { cleanup: WEEK, settings, ..Default::default() }, [default, -2]);
+        assert_eq!(lifted["retention.ms"], "-1", "{own:?}");
+        assert_eq!(lifted.get("local.retention.ms").map(String::as_str), expected, "{own:?}, {default}");
     }
 }
 

@@ -139,6 +139,7 @@ fn deleted_input_stays_restorable_until_the_offsets_have_passed_it() {
 
     let report = restore(&target, &source_store);
     assert!(report["warnings"].to_string().contains("jobs-0 before offset 25"), "{report}");
+    assert!(report["missing"].to_string().contains("the retention of jobs"), "{report}");
     topic.copy_in(&target).wait_for_start(5);
     assert_eq!(read_commit(&target, GROUP, JOBS, 0), 5);
     wait_for_setting(&target, JOBS, "retention.ms", "-1");
