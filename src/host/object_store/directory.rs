@@ -82,7 +82,7 @@ impl ObjectStore for DirectoryStore {
             if is_first {
                 remove_old_partial_files(root);
             }
-            write_object(root, key, &data)
+            write_object(root, key, &data, &File::sync_all)
         }))
     }
 
@@ -128,11 +128,17 @@ fn check_root(root: &Path) -> io::Result<()> {
     Err(io::Error::other(format!("{} {problem}", root.display())))
 }
 
-fn write_object(root: &Path, key: &str, data: &[u8]) -> io::Result<()> {
+/// `sync` is a parameter because a test has no other way to see the syncs.
+pub(super) fn write_object(
+    root: &Path,
+    key: &str,
+    data: &[u8],
+    sync: &dyn Fn(&File) -> io::Result<()>,
+) -> io::Result<()> {
     let random = getrandom::u64().expect("failed to get random bytes from the operating system");
     let partial = root.join(format!("{PARTIAL_PREFIX}{random:016x}"));
     let mut file = File::create_new(&partial)?;
-    let written = file.write_all(data).and_then(|()| file.sync_all());
+    let written = file.write_all(data).and_then(|()| sync(&file));
     drop(file);
 
     let directories = written.and_then(|()| move_into_place(&partial, root, key)).inspect_err(|_| {
@@ -140,7 +146,11 @@ fn write_object(root: &Path, key: &str, data: &[u8]) -> io::Result<()> {
     })?;
 
     // Even a directory that already existed may have been created by a concurrent write that has not synced it yet.
-    directories.iter().rev().try_for_each(sync_directory)
+    directories.iter().rev().try_for_each(|directory| match sync(directory) {
+        // Some network file systems cannot sync a directory, because their server does so before it responds.
+        Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
+        result => result,
+    })
 }
 
 /// Returns the names of the directories in a key or a prefix, outermost first, and the name that follows them.
@@ -214,14 +224,6 @@ fn move_into_place(partial: &Path, root: &Path, key: &str) -> io::Result<Vec<Fil
             Err(error) if is_removed(&error) && attempt < MAX_RENAME_ATTEMPTS => attempt += 1,
             result => return result,
         }
-    }
-}
-
-fn sync_directory(directory: &File) -> io::Result<()> {
-    match directory.sync_all() {
-        // Some network file systems cannot sync a directory, because their server does so before it responds.
-        Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
-        result => result,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::ErrorKind;
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::UNIX_EPOCH;
@@ -13,6 +13,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpListener;
 
+use super::directory::write_object;
 use super::s3::S3Store;
 use super::{MAX_DIRECTORY_CALLS, SystemObjectStores};
 use crate::base::executor::tests::TestExecutor;
@@ -126,6 +127,37 @@ async fn a_listing_does_not_descend_without_limit() {
     fs::create_dir_all(root.path().join("a/".repeat(40))).unwrap();
     let error = open_directory(root.path()).list("", 9).await.unwrap_err();
     assert!(error.to_string().contains("nested too deeply"), "{error}");
+}
+
+#[test]
+fn an_object_is_synced_before_it_gets_its_name_and_its_directories_afterwards() {
+    let root = TempDir::new().unwrap();
+    let object = root.path().join("a/b/key");
+    let syncs = Mutex::new(Vec::new());
+    let record_sync = |file: &File| -> std::io::Result<()> {
+        let metadata = file.metadata()?;
+        assert!(metadata.is_dir() || metadata.len() == 4, "the data should be written before it is synced");
+        syncs.lock().push((metadata.ino(), object.exists()));
+        Ok(())
+    };
+    write_object(root.path(), "a/b/key", b"data", &record_sync).unwrap();
+
+    let expected = [("a/b/key", false), ("a/b", true), ("a", true), (".", true)];
+    let expected = expected.map(|(path, is_named)| (fs::metadata(root.path().join(path)).unwrap().ino(), is_named));
+    assert_eq!(*syncs.lock(), expected);
+}
+
+#[test]
+fn a_write_fails_if_a_sync_does() {
+    for is_directory in [false, true] {
+        let root = TempDir::new().unwrap();
+        let sync = |file: &File| -> std::io::Result<()> {
+            if file.metadata()?.is_dir() == is_directory { Err(ErrorKind::StorageFull.into()) } else { Ok(()) }
+        };
+        let error = write_object(root.path(), "a/key", b"data", &sync).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::StorageFull);
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), usize::from(is_directory));
+    }
 }
 
 #[tokio::test]
