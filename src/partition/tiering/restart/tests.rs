@@ -24,7 +24,7 @@ use crate::partition::{
     AckSink, BrokerContext, Partition, PartitionError, ProducerLoader, RestartStep, SendQueue, StartState, TargetRole,
     TopicSettings,
 };
-use crate::record::{AbortedTransaction, Batch, BatchBuilder};
+use crate::record::{AbortedTransaction, Batch, BatchBuilder, EndTxnMarker, TxnOutcome};
 use crate::remote::{RemoteAccess, SegmentList, SegmentWriter};
 use crate::replication_rules::StreamId;
 use crate::replication_rules::effect::{Ack, FollowerId, OpenRequest, OpenResponse};
@@ -334,6 +334,35 @@ fn a_restore_replays_the_log_without_the_partition_lock() {
     });
     replica.partition.restore_start(&remote_state()).unwrap();
     assert_eq!(replica.producers(), [(PRODUCER, 3), (ProducerId(8), 1)]);
+}
+
+#[test]
+fn a_restore_indexes_the_abort_of_a_transaction_that_began_in_the_store() {
+    let marker = EndTxnMarker { outcome: TxnOutcome::Abort, coordinator_epoch: 0 };
+    for local_count in [0, 1] {
+        let mut tail = open_transaction(4 + local_count).split_off(4);
+        tail.push(marker.batch(PRODUCER, ProducerEpoch(0), WallMillis(0)));
+        for (offset, batch) in (5..).zip(&mut tail) {
+            batch.assign(Offset(offset), TAIL_EPOCH);
+        }
+        let mut replica = replica_without_snapshots(1);
+        let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset: Offset(5) };
+        let marks = Watermarks { high_watermark: Offset(5), log_start: REMOTE_END };
+        replica.partition.on_data(&header, marks, &tail).unwrap();
+        replica.partition.lock().log.remove_snapshots(|_| true).unwrap();
+        replica.partition.flush(|_| {}).unwrap();
+
+        // Recovery rebuilds the transaction index without knowing where the transaction began.
+        replica.recover();
+        let mut start = remote_state();
+        start.producers[0].txn_start = Some(Offset(0));
+        replica.partition.restore_start(&start).unwrap();
+
+        let end = Offset(6 + i64::from(local_count));
+        let search = replica.partition.lock().log.search_aborted(REMOTE_END, end).unwrap();
+        let firsts: Vec<Offset> = search.run(end).unwrap().iter().map(|aborted| aborted.first).collect();
+        assert_eq!(firsts, [Offset(0)], "with {local_count} local batches");
+    }
 }
 
 #[test]
