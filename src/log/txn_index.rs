@@ -198,8 +198,24 @@ impl Segment {
         let mut bytes = dir.read(&path)?.unwrap_or_default();
         bytes.truncate(self.aborted.as_ref().map_or(0, |index| index.bytes()));
         lost.iter().for_each(|entry| entry.encode(self.base(), &mut bytes));
+        self.replace_aborted_file(dir, &bytes)
+    }
+
+    /// Makes `entries` the whole index, atomically and durably. Writes nothing if the index already has exactly those.
+    pub(super) fn correct_aborted(&mut self, dir: &SegmentDir, entries: &[AbortedTransaction]) -> Result<(), LogError> {
+        self.store_aborted(dir)?;
+        let stored = dir.read(&dir.file_path(self.base(), FileKind::TxnIndex))?.unwrap_or_default();
+        let mut bytes = Vec::new();
+        for entry in entries {
+            entry.encode(self.base(), &mut bytes);
+        }
+        if bytes == stored { Ok(()) } else { self.replace_aborted_file(dir, &bytes) }
+    }
+
+    fn replace_aborted_file(&mut self, dir: &SegmentDir, bytes: &[u8]) -> Result<(), LogError> {
+        let path = dir.file_path(self.base(), FileKind::TxnIndex);
         let disk: &dyn Disk = &*dir.disk;
-        disk.replace(&path, &bytes).map_err(LogError::io(&path))?;
+        disk.replace(&path, bytes).map_err(LogError::io(&path))?;
 
         let mut index = Index::load(dir, self.base())?;
         index.release();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::base::ids::Offset;
 use crate::log::reader::SegmentView;
+use crate::log::segment::Segment;
 use crate::log::segment::scan::BatchScanner;
 use crate::log::{Log, LogError, ProducerVisitor, ReadRequest};
 use crate::record::AbortedTransaction;
@@ -16,6 +17,7 @@ pub(crate) struct SegmentReplay {
 
 /// The result of a [`SegmentReplay`].
 pub(crate) struct ReplayedSegment {
+    from: Offset,
     /// The offset at which the next replay begins.
     pub next: Offset,
     pub(super) bytes: u64,
@@ -33,13 +35,32 @@ impl Log {
         let view = self.view(&ReadRequest::all(from))?;
         Ok(Some(SegmentReplay { view, from }))
     }
+
+    /// Indexes the aborts that a replay has found. Its visitor must have known all earlier producers.
+    ///
+    /// Recovery may have rebuilt the index without those. An abort is then missing or has too high a first offset, and
+    /// `read_committed` consumers would get its earlier records.
+    pub(crate) fn index_aborts(&mut self, replayed: &ReplayedSegment) -> Result<(), LogError> {
+        if replayed.aborted.is_empty() {
+            return Ok(());
+        }
+        self.check_usable()?;
+        let index = self.segment_index(replayed.from);
+        let end = self.segments.get(index + 1).map_or(self.log_end, Segment::base);
+        if self.segments[index].base() == replayed.from && end == replayed.next {
+            return self.segments[index].correct_aborted(&self.dir, &replayed.aborted);
+        }
+
+        // The replay has not seen all of this segment, so the existing entries must stay.
+        replayed.aborted.iter().try_for_each(|transaction| self.add_aborted(*transaction))
+    }
 }
 
 impl SegmentReplay {
     /// Blocks on disk I/O.
     pub(crate) fn run(self, visitor: &mut dyn ProducerVisitor) -> Result<ReplayedSegment, LogError> {
         let view = self.view;
-        let mut replayed = ReplayedSegment { next: view.next, bytes: 0, aborted: Vec::new() };
+        let mut replayed = ReplayedSegment { from: self.from, next: view.next, bytes: 0, aborted: Vec::new() };
         let Some((position, _)) = view.find_batch(self.from)? else { return Ok(replayed) };
 
         let mut scan = BatchScanner::new(Arc::clone(&view.file), position, view.size);

@@ -73,19 +73,24 @@ impl Partition {
 
         let report_failure = |error| self.context.effects.push([PartitionEffect::DiskFailed(Arc::clone(self), error)]);
         self.flush_exclusively(report_failure)?;
-        let written = snapshot.write(&start.producers);
 
         // The whole local log follows the snapshot, and the reactors must not wait for the lock while it is read.
         let mut loader = ProducerLoader::new(self.context.moment());
         loader.visit_snapshot(start.at, start.producers.clone());
-        let replayed = self.replay_unlocked(start.at, &mut loader);
+        let replayed = self.replay_unlocked(start.at, &mut loader, &is_due);
+        if !is_due(&self.lock()) {
+            return Ok(());
+        }
+
+        // The snapshot follows the corrected transaction indexes, because a log that has it is not restored again.
+        let written = replayed.and_then(|next| snapshot.write(&start.producers).map(|()| next));
 
         self.with_state(|state, effects| {
-            let mut restored = written.and_then(|()| state.log.finish_restore(&snapshot));
+            let mut restored = written.and_then(|next| state.log.finish_restore(&snapshot).map(|()| next));
 
             // If the start has passed this offset in the meantime, the replica may have gone on without the state.
             if restored.is_ok() && is_due(state) {
-                restored = replayed.and_then(|next| state.finish_replay(next, loader));
+                restored = restored.and_then(|next| state.finish_replay(next, loader).map(|()| next));
                 state.recount_producers();
                 state.mark_used(self, effects); // schedules maintenance, which expires idle producers
             }
@@ -94,17 +99,29 @@ impl Partition {
             {
                 state.log.fail(error);
             }
-            restored.map_err(PartitionError::from)
+            restored.map(drop).map_err(PartitionError::from)
         })
     }
 
     /// Replays the batches from `from` up to the current end of the log. Returns the offset at which it has stopped.
-    fn replay_unlocked(&self, mut from: Offset, loader: &mut ProducerLoader) -> Result<Offset, LogError> {
+    fn replay_unlocked(
+        &self,
+        mut from: Offset,
+        loader: &mut ProducerLoader,
+        is_due: &dyn Fn(&PartitionInner) -> bool,
+    ) -> Result<Offset, LogError> {
         let end = self.lock().log.log_end();
         while from < end {
             let segment = self.lock().log.begin_replay(from)?;
             let Some(segment) = segment else { break };
-            from = segment.run(loader)?.next;
+            let replayed = segment.run(loader)?;
+            from = replayed.next;
+
+            // If segments were deleted in the meantime, the loader may have missed the start of a transaction.
+            let mut state = self.lock();
+            if is_due(&state) {
+                state.log.index_aborts(&replayed)?;
+            }
         }
         Ok(from)
     }
@@ -170,7 +187,9 @@ impl PartitionInner {
     /// Replays the batches that were appended during `replay_unlocked`, and takes the producer state from `loader`.
     fn finish_replay(&mut self, mut from: Offset, mut loader: ProducerLoader) -> Result<(), LogError> {
         while let Some(segment) = self.log.begin_replay(from)? {
-            from = segment.run(&mut loader)?.next;
+            let replayed = segment.run(&mut loader)?;
+            self.log.index_aborts(&replayed)?;
+            from = replayed.next;
         }
         self.replace_producers(loader);
         self.log.mark_producers_known();
