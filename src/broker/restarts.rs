@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::Broker;
@@ -29,6 +29,9 @@ const MIN_PAUSE: Duration = Duration::from_millis(50);
 const MAX_PAUSE: Duration = Duration::from_secs(2);
 
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often a replica that waits for its turn to search the store checks that the search is still needed.
+const SEARCH_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The reason why a step must be repeated.
 #[derive(Debug, thiserror::Error)]
@@ -169,20 +172,22 @@ impl Restart {
 
     /// Commits the segment list that the recovered metadata has lost, drops one that was deleted since, or confirms it.
     async fn adopt(&self, remote: RemoteLog, leader_epoch: LeaderEpoch) -> Result<(), StepError> {
-        let access = self.access()?;
-        let partition = Arc::clone(&self.partition);
-        let search = async move { find_recovered_list(&access, &partition).await };
-        let action = match self.read_store(search).await? {
+        let Some(found) = self.search(remote).await? else { return Ok(()) };
+        let action = match found {
             // This leader's records would follow ones of a later epoch.
             RecoveredList::Newer(list, _) if list.leader_epoch >= leader_epoch => {
                 return Err(StepError::LaterEpoch(list.leader_epoch));
             }
-            RecoveredList::Newer(list, segments) => RemoteAction::Commit {
-                previous: remote.version,
-                version: list.version,
-                start: list.start,
-                segments: Some(segments),
-            },
+            RecoveredList::Newer(list, segments) => {
+                let start = list.start;
+                let uploaded = RemoteLog { start, segments: Some(segments), ..RemoteLog::default() };
+                if self.on_worker(move |_, partition| partition.is_compacted_copy_of(uploaded)).await {
+                    RemoteAction::Confirm
+                } else {
+                    let version = list.version;
+                    RemoteAction::Commit { previous: remote.version, version, start, segments: Some(segments) }
+                }
+            }
             RecoveredList::Deleted { start } => match remote.version {
                 Some(version) => RemoteAction::Commit { previous: Some(version), version, start, segments: None },
                 None => return Ok(()), // the metadata has changed since this step was planned
@@ -220,6 +225,22 @@ impl Restart {
             );
         }
         Ok(())
+    }
+
+    /// Compares `remote` with the store. Returns `None` if the metadata has replaced it in the meantime, because a turn
+    /// can take hours to come while many replicas wait for a store that does not respond.
+    async fn search(&self, remote: RemoteLog) -> Result<Option<RecoveredList>, StepError> {
+        let access = self.access()?;
+        let partition = Arc::clone(&self.partition);
+        let mut search = Box::pin(self.read_store(async move { find_recovered_list(&access, &partition).await }));
+        loop {
+            if let Ok(found) = timeout(SEARCH_CHECK_INTERVAL, &mut search).await {
+                return found.map(Some);
+            }
+            if self.broker.image().remote().live_log(self.partition.topic, self.partition.index) != Some(remote) {
+                return Ok(None);
+            }
+        }
     }
 
     fn access(&self) -> Result<Arc<RemoteAccess>, StepError> {

@@ -12,7 +12,8 @@
 //! leaders, so its logs stay as they are until it is restored or purged.
 //!
 //! Lost metadata may have tiered any topic. So after a recovery, a partition without a live log gets a placeholder
-//! whatever its settings are. If its leader finds records in the store, tiering is switched on.
+//! whatever its settings are. If its leader finds records in the store, tiering is switched on. A new setting that
+//! gives up the remote records ends that search. A recovered one does not, because it may be out of date.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -134,10 +135,7 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
             let is_recovered = old.is_recovered && is_live;
             Some(RemoteLog { start: start.max(old.start), is_removed: false, is_recovered, ..old })
         }
-        RemoteAction::Confirm if old.is_placeholder() => {
-            old.version.map(|_| RemoteLog { is_removed: true, is_recovered: false, ..old })
-        }
-        RemoteAction::Confirm => current.map(|log| RemoteLog { is_recovered: false, ..log }),
+        RemoteAction::Confirm => current.and_then(confirm),
         RemoteAction::Remove { previous, version } => {
             // A recovered log may not know its newest list, whose objects the removal would order deleted.
             let is_accepted = !conditions.is_enabled && !old.is_recovered && follows(previous, version);
@@ -145,6 +143,21 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
             if is_accepted { Some(removed) } else { current }
         }
     }
+}
+
+/// Returns what remains of a log for which no newer segment list will be adopted.
+fn confirm(log: RemoteLog) -> Option<RemoteLog> {
+    if log.is_placeholder() {
+        return log.version.map(|_| RemoteLog { is_removed: true, is_recovered: false, ..log });
+    }
+    Some(RemoteLog { is_recovered: false, ..log })
+}
+
+/// Lets the leaders of a topic go on without the store, because an operator has given up its remote records.
+pub(super) fn end_searches(draft: &mut Draft<'_>, topic: TopicId) {
+    let searching = draft.image().remote().logs_of(topic).filter(|(_, log)| log.is_recovered && !log.is_removed);
+    let logs = searching.map(|(index, log)| (index, confirm(log))).collect();
+    record_logs(draft, topic, logs);
 }
 
 fn record_logs(draft: &mut Draft<'_>, topic: TopicId, logs: Vec<(PartitionIndex, Option<RemoteLog>)>) {

@@ -80,6 +80,12 @@ pub(super) fn check_switches(
     Ok(())
 }
 
+/// Returns whether the settings of a topic say that its remote records are not wanted.
+pub(super) fn gives_up_records(image: &Image, topic: TopicId) -> bool {
+    let deletes = image.configs().value(&ConfigScope::Topic(topic), DELETE_ON_DISABLE).is_some_and(is_true);
+    deletes && !image.configs().is_tiering_enabled(topic)
+}
+
 fn check_enabling(image: &Image, topic: TopicId, name: &str, policy: Option<&str>) -> Result<(), Rejection> {
     let reason = if !Image::can_be_tiered(name) {
         format!("Remote log storage is not supported for the internal topic {name}.")

@@ -546,17 +546,42 @@ fn a_recovery_doubts_that_the_cluster_had_no_store_once_a_broker_has_one() {
 #[test]
 fn remote_records_that_a_leader_has_found_switch_tiering_on_and_do_not_expire() {
     let mut site = Site::new();
-    let topic = TopicId(text_id("adopted"));
-    site.report_stray(topic);
-    let configs = to_owned(&[ENABLE, ("retention.ms", "5")]);
-    let adoption = AdoptStrays { topic, name: Some("orders".to_owned()), configs, allow_deleted_records: false };
-    site.world.run_ok(Command::AdoptStrays(adoption));
-    assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
+    let topic = site.create("orders", &[("retention.ms", "5")]);
 
-    site.apply(&site.upload(topic, 50));
+    // The leader of a partition that only lost metadata has added looks for its remote records.
+    let index = PartitionIndex(2);
+    let partitions = BTreeMap::from([(index, LogEnd { epoch: LeaderEpoch(0), offset: Offset(60) })]);
+    let stray = StrayTopic { name: "orders".to_owned(), partitions, ..StrayTopic::default() };
+    let strays = Arc::new(BTreeMap::from([(topic, stray)]));
+    let node = NodeId(1);
+    site.world.run_ok(Command::ReportStrays { node, epoch: site.world.epoch(node), strays });
+    let adoption = AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false };
+    site.world.run_ok(Command::AdoptStrays(adoption));
+
+    let leader_epoch = site.world.image.topics().get(topic).unwrap().partition(index).unwrap().state.leader_epoch;
+    let segments = Some(segments(50));
+    let action = RemoteAction::Commit { previous: None, version: site.new_id(), start: Offset(0), segments };
+    let changes = vec![RemoteLogChange { topic, index, leader_epoch, action }];
+    site.apply(&Command::ChangeRemoteLogs { node, changes });
     let configs = site.world.image.configs();
     assert!(configs.is_tiering_enabled(topic));
     assert_eq!(configs.value(&ConfigScope::Topic(topic), "retention.ms"), Some("-1"));
+}
+
+#[test]
+fn only_a_new_order_to_give_up_remote_records_ends_the_search_for_them() {
+    let mut site = Site::new();
+    let plain = site.create("plain", &[]);
+    let earlier = site.create("earlier", &DISABLE);
+    let orders = site.create_uploaded("orders");
+    let log = site.log(orders);
+    site.world.recover(&[]);
+
+    assert_eq!(site.set_topic("earlier", &[("retention.ms", "5")]), Ok(()));
+    assert_eq!(site.log(earlier), Some(RemoteLog::UNKNOWN));
+    assert_eq!(site.set_topic("plain", &DISABLE), Ok(()));
+    assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
+    assert_eq!((site.log(plain), site.log(orders)), (None, log));
 }
 
 #[test]

@@ -126,6 +126,15 @@ impl Partition {
         Ok(from)
     }
 
+    /// Returns whether the topic is compacted, and this log covers every offset of `uploaded`.
+    ///
+    /// Such a list may be left from before the topic was compacted. Adopting it would end compaction, and could bring
+    /// back values whose tombstones are gone.
+    pub(crate) fn is_compacted_copy_of(&self, uploaded: RemoteLog) -> bool {
+        let state = self.lock();
+        state.settings.cleanup.compact.is_some() && restart_rules::covers(state.local_log(uploaded), uploaded)
+    }
+
     /// Returns whether this replica was elected with a log that has other records than the store.
     pub(crate) fn has_diverged_from_store(&self) -> bool {
         let state = self.lock();

@@ -34,6 +34,7 @@ pub(crate) enum RestartStep {
 
 /// Returns the next step that a replica must take before it leads, if any.
 pub(super) fn plan_leading(log: LocalLog, remote: RemoteLog) -> Option<RestartStep> {
+    // Even a log that starts at offset 0 must wait. It may have missed records that only the store still has.
     if remote.is_recovered {
         return Some(RestartStep::Adopt);
     }
@@ -65,6 +66,11 @@ pub(super) fn has_diverged(log: LocalLog, remote: RemoteLog) -> bool {
     // A crash can bring back an older local start, but not the epochs that were dropped when the start moved. The log
     // had then followed a leader's local start to the remote end, so an unknown epoch is no sign of a divergence.
     has_last_offset && log.epoch_at_remote_end.is_some_and(|epoch| epoch != segments.last_epoch)
+}
+
+/// Returns whether the store has no visible offset that the log lacks.
+pub(super) fn covers(log: LocalLog, remote: RemoteLog) -> bool {
+    log.start <= remote.start && remote.end() <= log.end && !has_diverged(log, remote)
 }
 
 /// Returns whether the log lacks the producer state of the visible records before it. A reset leaves such a log, and so
@@ -150,6 +156,18 @@ mod tests {
             ("diverged only in deleted records", log(0, 120, 2), remote(100), None),
         ] {
             assert_eq!(plan_leading(log, remote), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_log_covers_the_remote_log_only_if_the_store_adds_nothing() {
+        for (case, log, expected) in [
+            ("complete", log(20, 100, 3), true),
+            ("starts later", log(21, 120, 3), false),
+            ("one record short", log(0, 99, 3), false),
+            ("diverged", log(0, 120, 2), false),
+        ] {
+            assert_eq!(covers(log, remote(20)), expected, "{case}");
         }
     }
 

@@ -59,6 +59,29 @@ fn a_backup_from_before_the_cluster_had_a_store_hides_no_remote_record() {
 }
 
 #[test]
+fn an_operator_can_end_the_wait_of_a_recovered_topic_for_a_store_that_is_away() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    wait_for_status(&cluster, "the cluster has a directory", |status| status["ownership"] == "sole");
+    let backup = back_up_plain_topic(&cluster);
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(1);
+    cluster.stop(1);
+
+    store.take_away();
+    let data = cluster.data_directory(1).display().to_string();
+    let (code, output) = dohle(&cluster, 1, &format!("metadata restore {backup} --data-dir {data} --yes"));
+    assert_eq!(code, Some(0), "{output}");
+    cluster.restart(1);
+    poll_until("a leader is elected", || topic.connect_to_leader().is_some(), |is_elected| *is_elected);
+    assert!(topic.try_fetch(0).is_err());
+
+    let give_up = format!("topic alter {JOBS} --config remote.log.delete.on.disable=true");
+    wait_for_output(&cluster, 1, &give_up, 0, "");
+    topic.wait_for_start(0);
+}
+
+#[test]
 fn a_new_cluster_adopts_a_tiered_topic_only_if_its_remote_records_are_given_up() {
     let store = Store::new();
     let mut cluster = store.start_node(&[CLUSTER_ID]);
