@@ -17,10 +17,12 @@ use super::keys::{ObjectKind, PartitionKey, object_key, parse_object_name, parti
 use super::segment_list::{RemoteSegment, SegmentList};
 use super::stats::{Operation, RemoteStats};
 use super::summary::{Block, Summary};
+use crate::base::ids::Offset;
 use crate::base::object_store::{ObjectInfo, ObjectStore};
 use crate::log::{ProducerEntry, decode_snapshot};
 use crate::metadata::Image;
 use crate::metadata::remote::{Checksum, RemoteSegments, UploadId};
+use crate::record::BatchHeader;
 
 /// The most objects in the listing of one partition, which is enough for about 12 TB of records.
 const MAX_PARTITION_OBJECTS: usize = 1_000_000;
@@ -102,6 +104,33 @@ impl Bucket {
         let list = SegmentList::decode(key, version, &bytes).map_err(corrupt)?;
         let totals = list.totals(checksum_of(&bytes)).map_err(corrupt)?;
         Ok((list, totals))
+    }
+
+    /// Returns the header of the first batch that ends after `offset`, if a segment of such a list has that offset. A
+    /// failure does not count as damage either.
+    pub async fn read_uncommitted_header(
+        &self,
+        key: PartitionKey,
+        list: &SegmentList,
+        offset: Offset,
+    ) -> Result<Option<BatchHeader>, RemoteError> {
+        let Some(segment) = list.find(offset) else { return Ok(None) };
+        let object = object_key(key, segment.id, ObjectKind::Summary);
+        let bytes = self.get_verified(&object, segment.summary).await?;
+        let summary = Summary::decode(segment, &bytes).map_err(|defect| defect.in_object(&object))?;
+        let Some(block) = summary.blocks.iter().find(|block| block.end > offset) else { return Ok(None) };
+
+        let object = object_key(key, segment.id, ObjectKind::Data(block.object));
+        let bytes = self.get(&object, u64::from(block.position)..block.end_position()).await?;
+        block.verify(&bytes).map_err(|defect| defect.in_object(&object))?;
+        let mut rest = &bytes[..];
+        while let Ok(header) = BatchHeader::parse(rest) {
+            if header.next_offset() > offset {
+                return Ok(Some(header));
+            }
+            rest = &rest[header.size()..];
+        }
+        Ok(None)
     }
 
     pub async fn read_summary(&self, key: PartitionKey, segment: &RemoteSegment) -> Result<Summary, RemoteError> {

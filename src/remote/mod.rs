@@ -46,7 +46,9 @@
 //!   there before it leads, so no remote offset is ever assigned again. A replica that has lost its producer snapshots
 //!   loads that state too before it leads or follows, and so does an upload that finds none. After a recovery of the
 //!   metadata, the first leader of every partition that may have been tiered since looks for a newer segment list,
-//!   unless an operator then gives up the topic's remote records.
+//!   unless an operator then gives up the topic's remote records. A list is adopted only if its records agree with
+//!   those of the local log and of the current list, where they have the same offset in the same epoch. If two lists
+//!   disagree and neither of those decides, the leader waits.
 //! - **T7.** The cluster's directory has a random name and a marker, which one broker writes before the metadata
 //!   records the name. A node writes or deletes only while it sees the marker and the cluster's latest claim, and a
 //!   leader looks again between an upload and its commit.

@@ -2,30 +2,21 @@
 //!
 //! Nothing shows whether such a list was ever committed, and that does not matter. It names only records that were
 //! committed in the partition (T3), and its objects were written before it (T1). The exception is a list
-//! of another copy of the cluster, which a takeover rejects (T8).
+//! of another copy of the cluster, which is passed over if its records disagree with this cluster's (T6), or if a
+//! takeover rejects it (T8).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::time::timeout;
 
+use super::agreement::{Agreement, DISK_TIMEOUT, LocalBatches, compare_lists, compare_with_log};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::EpochStart;
 use crate::metadata::remote::{RemoteLog, RemoteSegments, UploadId};
 use crate::partition::state::Partition;
 use crate::remote::{
-    Bucket, ObjectKind, PartitionKey, RemoteAccess, RemoteError, RemoteObject, SegmentList, Takeovers,
+    Bucket, ObjectKind, PartitionKey, RemoteAccess, RemoteError, RemoteObject, SegmentList, Takeovers, object_key,
 };
-
-/// How many of the newest acceptable lists are compared. Ids order the attempts only roughly, because attempts that
-/// began with the same metadata differ only in a random number.
-const MAX_CANDIDATES: usize = 8;
-
-/// How many lists are read at most. The keeper deletes the older ones of a partition in every round.
-const MAX_READS: usize = 256;
-
-/// How long a search waits for the partition's disk. Only a few replicas read the store at once.
-const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A copy of what a replica knows about its log and the remote log.
 struct LogHistory {
@@ -55,7 +46,8 @@ pub(crate) async fn find_recovered_list(
     let bucket = access.bucket()?;
     let (objects, takeovers, history) = survey(&bucket, partition).await?;
     let start = history.start_after_deletion(&objects);
-    let newer = choose_list(&bucket, (partition.topic, partition.index), objects, takeovers, &history, false).await?;
+    let key = (partition.topic, partition.index);
+    let newer = Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, false)).await?;
     Ok(match (newer, start) {
         (Some((list, segments)), _) => RecoveredList::Newer(list, segments),
         (None, Some(start)) => RecoveredList::Deleted { start },
@@ -66,15 +58,17 @@ pub(crate) async fn find_recovered_list(
 /// Returns the newest segment list in the store that is newer than the partition's remote log, and whose records no
 /// later leader has replaced. The local log must also continue the list.
 ///
-/// Fails if the newest list is corrupt, because passing over it could give up its records. Takes the partition lock
-/// only on a worker, so it may run on the store's reactor.
+/// Fails if the newest list is corrupt, because passing over it could give up its records. Also fails if two lists
+/// disagree and nothing shows which is this cluster's. Takes the partition lock only on a worker, so it may run on the
+/// store's reactor.
 pub(crate) async fn find_adoptable_list(
     access: &RemoteAccess,
     partition: &Arc<Partition>,
 ) -> Result<Option<(SegmentList, RemoteSegments)>, RemoteError> {
     let bucket = access.bucket()?;
     let (objects, takeovers, history) = survey(&bucket, partition).await?;
-    choose_list(&bucket, (partition.topic, partition.index), objects, takeovers, &history, true).await
+    let key = (partition.topic, partition.index);
+    Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, true)).await
 }
 
 /// Returns what the store and the replica have of a partition.
@@ -97,30 +91,35 @@ async fn survey(
     Ok((objects, Takeovers::of(&owner), history))
 }
 
+/// A list that nothing has contradicted.
+struct Candidate {
+    list: SegmentList,
+    segments: RemoteSegments,
+    /// The result of its comparison with the local log.
+    local: Agreement,
+}
+
+/// Reads every newer list, because any number of another copy's lists may come before this cluster's.
 async fn choose_list(
     bucket: &Bucket,
     key: PartitionKey,
     mut objects: Vec<RemoteObject>,
     mut takeovers: Takeovers,
     history: &LogHistory,
+    batches: &impl LocalBatches,
     must_continue: bool,
 ) -> Result<Option<(SegmentList, RemoteSegments)>, RemoteError> {
     let current = history.remote.and_then(|remote| remote.version);
-    objects.retain(|object| list_version(object) > current);
+    objects.retain(|object| list_version(object).is_some() && list_version(object) >= current);
     objects.sort_by_key(list_version);
+    let committed = read_committed_list(bucket, key, &objects, current).await?;
+    objects.retain(|object| list_version(object) > current);
 
-    let mut best: Option<(SegmentList, RemoteSegments)> = None;
-    let mut candidates = 0;
-    let mut reads = 0;
+    let mut best: Option<Candidate> = None;
     for object in objects.iter().rev() {
-        if reads == MAX_READS {
-            break;
-        }
-        reads += 1;
-
         // An attempt builds on every list that was committed before it began.
         let index = list_version(object).map(|version| version.index);
-        let is_superseded = best.as_ref().is_some_and(|(list, _)| Some(list.version.index) > index);
+        let is_superseded = best.as_ref().is_some_and(|best| Some(best.list.version.index) > index);
         let (list, segments) = match bucket.read_uncommitted_list(key, object).await {
             Err(RemoteError::Missing(_) | RemoteError::Corrupt { .. }) if is_superseded => continue,
             Err(RemoteError::Corrupt { key, reason }) => {
@@ -133,22 +132,70 @@ async fn choose_list(
             }
             read => read?,
         };
-        if takeovers.rejects(bucket, key, &list).await? {
-            reads -= 1; // the lists of another copy must not hide this cluster's, however many they are
+        if takeovers.rejects(bucket, key, &list).await? || !history.accepts(&list, segments.end, must_continue) {
             continue;
         }
-        if !history.accepts(&list, segments.end, must_continue) {
+        if let Some(committed) = &committed
+            && let Agreement::DifferentAt(_) = compare_lists(bucket, key, committed, &list).await?
+        {
             continue;
         }
-        if best.as_ref().is_none_or(|(other, totals)| rank(other, totals.end) < rank(&list, segments.end)) {
-            best = Some((list, segments));
+
+        let mut conflict = None;
+        if let Some(best) = &best {
+            match compare_lists(bucket, key, &best.list, &list).await? {
+                Agreement::DifferentAt(offset) => conflict = Some(offset),
+                _ if rank(&list, segments.end) < rank(&best.list, best.segments.end) => continue,
+                _ => {}
+            }
         }
-        candidates += 1;
-        if candidates == MAX_CANDIDATES {
-            break;
+
+        let offsets = history.start..history.end;
+        let local = match compare_with_log(bucket, key, &list, batches, offsets, &history.epochs).await {
+            Ok(Agreement::DifferentAt(_)) => continue,
+            Err(RemoteError::Missing(_)) if is_superseded => continue,
+            Err(error @ (RemoteError::Missing(_) | RemoteError::Corrupt { .. })) => {
+                let hint = format!("restore it, or remove {} to give up the records that only it names", object.key);
+                return Err(RemoteError::Unavailable(format!("{error}; {hint}")));
+            }
+            compared => compared?,
+        };
+
+        // The local log may begin after the conflict. It then decides only if it has a later batch of one of the lists.
+        if let (Some(offset), Some(best)) = (conflict, &best) {
+            match (best.local.confirms(offset), local.confirms(offset)) {
+                (true, false) => continue,
+                (false, true) => {}
+                _ => return Err(describe_tie(key, &best.list, &list, offset)),
+            }
         }
+        best = Some(Candidate { list, segments, local });
     }
-    Ok(best)
+    Ok(best.map(|best| (best.list, best.segments)))
+}
+
+/// Returns the list that the metadata names, if it is intact and the sorted `objects` have a newer one.
+async fn read_committed_list(
+    bucket: &Bucket,
+    key: PartitionKey,
+    objects: &[RemoteObject],
+    current: Option<UploadId>,
+) -> Result<Option<SegmentList>, RemoteError> {
+    let Some(object) = objects.first().filter(|first| objects.len() > 1 && list_version(first) == current) else {
+        return Ok(None);
+    };
+    match bucket.read_uncommitted_list(key, object).await {
+        Err(RemoteError::Missing(_) | RemoteError::Corrupt { .. }) => Ok(None),
+        read => read.map(|(list, _)| Some(list)),
+    }
+}
+
+fn describe_tie(key: PartitionKey, first: &SegmentList, second: &SegmentList, offset: Offset) -> RemoteError {
+    let [first, second] = [first, second].map(|list| object_key(key, list.version, ObjectKind::List));
+    RemoteError::Unavailable(format!(
+        "{first} and {second} have different records at offset {offset}, so two copies of the cluster have written \
+         them; stop the copy that you do not want, and move the .list objects that it has written out of the store"
+    ))
 }
 
 fn list_version(object: &RemoteObject) -> Option<UploadId> {
@@ -223,7 +270,66 @@ mod tests {
     use crate::base::object_store::tests::MemoryStore;
     use crate::metadata::remote::{Checksum, RemoteRecord};
     use crate::metadata::{Image, MetadataRecord};
-    use crate::remote::{RemoteSegment, claim_key, object_key};
+    use crate::record::{Batch, BatchBuilder, BatchHeader};
+    use crate::remote::{RemoteSegment, SegmentWriter, claim_key};
+
+    impl LocalBatches for Vec<Batch> {
+        fn read_header(&self, offset: Offset) -> impl Future<Output = Result<Option<BatchHeader>, RemoteError>> + Send {
+            let header = self.iter().map(|batch| *batch.header()).find(|header| header.next_offset() > offset);
+            std::future::ready(Ok(header))
+        }
+    }
+
+    /// Returns a batch of one record in epoch 3 for each character, from offset 0 on.
+    fn batches(values: &str) -> Vec<Batch> {
+        let build = |(value, offset): (u8, i64)| {
+            let mut batch = BatchBuilder::new().record(WallMillis(0), None, Some(&[value][..]), &[]).build();
+            batch.assign(Offset(offset), LeaderEpoch(3));
+            batch
+        };
+        values.bytes().zip(0..).map(build).collect()
+    }
+
+    /// Uploads these records as one segment, and writes a list of it.
+    async fn upload(bucket: &Bucket, index: u64, values: &str) {
+        let version = UploadId { index: MetadataIndex(index), nonce: 1 };
+        let mut writer = SegmentWriter::new(bucket, KEY, version, Offset(0));
+        let bytes: Vec<u8> = batches(values).iter().flat_map(Batch::parts).flat_map(|part| part.to_vec()).collect();
+        writer.write(bytes.into()).await.unwrap();
+        let segment = writer.finish(Offset(values.len() as i64), WallMillis(0), Vec::new(), &[]).await.unwrap();
+        let written =
+            SegmentList::next(None, version, LeaderEpoch(3), Offset(0), Some((segment, &epochs(&[(3, 0)])[..])));
+        bucket.write_list(KEY, &written).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_list_is_adopted_only_if_its_records_agree() {
+        // The original has written the list with index 7, and a clone all later ones.
+        for (case, cloned, (start, values), is_committed, expected) in [
+            ("the log contradicts the clone", "abXYZ", (0, "abc"), false, Ok(Some(7))),
+            ("the log contradicts both", "abXYZ", (0, "abQ"), false, Ok(None)),
+            ("the log continues the original", "abX", (3, "abcde"), false, Ok(Some(7))),
+            ("the metadata contradicts the clone", "abXYZ", (4, "abcd"), true, Ok(None)),
+            ("the log ends before the conflict", "abXYZ", (0, "ab"), false, Err(true)),
+            ("the log is empty", "abXYZ", (0, ""), false, Err(true)),
+            ("the records are the same", "abcde", (0, "abc"), false, Ok(Some(29))),
+        ] {
+            let bucket = Bucket::new(Arc::new(MemoryStore::default()), "cluster", Arc::default());
+            upload(&bucket, 7, "abcd").await;
+            for index in 20..30 {
+                upload(&bucket, index, cloned).await;
+            }
+
+            let version = Some(UploadId { index: MetadataIndex(7), nonce: 1 });
+            let remote = is_committed.then(|| RemoteLog { version, ..RemoteLog::default() });
+            let log = LogHistory { remote, ..history(start, values.len() as i64, &[(3, start)]) };
+            let objects = bucket.list_partition(KEY).await.unwrap();
+            let chosen = choose_list(&bucket, KEY, objects, Takeovers::default(), &log, &batches(values), false).await;
+            let adopted = chosen.map(|found| found.map(|(list, _)| list.version.index.0));
+            let adopted = adopted.map_err(|error| error.to_string().contains("two copies of the cluster"));
+            assert_eq!(adopted, expected, "{case}");
+        }
+    }
 
     fn epochs(entries: &[(i32, i64)]) -> Vec<EpochStart> {
         entries.iter().map(|(epoch, start)| EpochStart { epoch: LeaderEpoch(*epoch), start: Offset(*start) }).collect()
@@ -268,7 +374,9 @@ mod tests {
             bucket.put(&name, bytes::Bytes::from_static(b"no segment list")).await.unwrap();
 
             let objects = bucket.list_partition(key).await.unwrap();
-            let chosen = choose_list(&bucket, key, objects, Takeovers::default(), &history(0, 0, &[]), false).await;
+            let chosen =
+                choose_list(&bucket, key, objects, Takeovers::default(), &history(0, 0, &[]), &batches(""), false)
+                    .await;
             let adopted = chosen.ok().map(|found| found.map(|(list, _)| list));
             assert_eq!(adopted, is_passed_over.then(|| Some(list())), "index {index}");
         }
@@ -306,7 +414,7 @@ mod tests {
     async fn adopt(bucket: &Bucket) -> Result<Option<u64>, RemoteError> {
         let objects = bucket.list_partition(KEY).await?;
         let takeovers = Takeovers::of(&bucket.read_owner().await?);
-        let chosen = choose_list(bucket, KEY, objects, takeovers, &history(0, 0, &[]), false).await?;
+        let chosen = choose_list(bucket, KEY, objects, takeovers, &history(0, 0, &[]), &batches(""), false).await?;
         Ok(chosen.map(|(list, _)| list.version.index.0))
     }
 

@@ -11,6 +11,7 @@
 
 mod abort_check;
 pub(super) mod adoption;
+mod agreement;
 pub(crate) mod cache;
 mod chunk;
 mod chunk_table;

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::UNIX_EPOCH;
 
 use super::store::{Store, file_name};
-use super::topic::{JOBS, Topic};
+use super::topic::{JOBS, LATEST, Topic};
 use super::{SETTINGS, wait_for_problems, wait_for_status};
 use crate::clients::findings::run;
 use crate::clients::mirroring::topics::trim;
@@ -69,6 +69,14 @@ fn claim(cluster: &Cluster, command: &str) {
     poll_until("the claim succeeds", || dohle(cluster, 1, command), |(code, _)| *code == Some(0));
 }
 
+#[track_caller]
+fn stop_and_recover(cluster: &mut Cluster) {
+    cluster.stop(1);
+    let recover = format!("quorum recover --yes --data-dir {}", cluster.data_directory(1).display());
+    let (code, output) = dohle(cluster, 1, &recover);
+    assert_eq!(code, Some(0), "{output}");
+}
+
 #[test]
 fn a_clone_that_runs_alone_cannot_damage_the_original() {
     let store = Store::new();
@@ -109,15 +117,34 @@ fn a_recovery_does_not_adopt_the_uploads_that_a_claim_has_given_up() {
     original.restart(1);
     wait_for_status(&original, "the original is foreign", |status| status["ownership"] == "foreign");
     claim(&original, "remote claim --accept-loss --yes");
-    original.stop(1);
-    let recover = format!("quorum recover --yes --data-dir {}", original.data_directory(1).display());
-    let (code, output) = dohle(&original, 1, &recover);
-    assert_eq!(code, Some(0), "{output}");
+    stop_and_recover(&mut original);
 
     // The clone's list ends after the original's log, so adopting it would move the remote end and the local start.
     original.restart(1);
     topic.wait_until_tiered();
     topic.wait_for_start(0);
+}
+
+#[test]
+fn a_recovery_before_a_claim_does_not_adopt_uploads_that_contradict_the_log() {
+    let store = Store::new();
+    let Twins { mut original, mut clone, mut topic, .. } = Twins::start(&store);
+    let mut cloned_topic = topic.copy_in(&clone);
+    cloned_topic.diverge();
+    cloned_topic.append(3);
+    cloned_topic.wait_until_tiered();
+    clone.stop(1);
+
+    // Both have restarted once, so they write offset 30 in the same leader epoch.
+    original.restart(1);
+    wait_for_status(&original, "the original is foreign", |status| status["ownership"] == "foreign");
+    topic.append(1);
+    stop_and_recover(&mut original);
+
+    // The clone's list ends after the original's log, so adopting it would move the log's end.
+    original.restart(1);
+    topic.wait_for_start(0);
+    topic.wait_for_offset(LATEST, topic.end());
 }
 
 #[test]

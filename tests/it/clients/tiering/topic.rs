@@ -40,6 +40,7 @@ pub(super) const BATCH_INTERVAL_MS: i64 = 30 * 60_000;
 const FIRST_AGE_MS: i64 = 20 * BATCH_INTERVAL_MS;
 
 /// The special timestamps of ListOffsets.
+pub(super) const LATEST: i64 = -1;
 pub(super) const EARLIEST: i64 = -2;
 pub(super) const MAX_TIMESTAMP: i64 = -3;
 pub(super) const EARLIEST_LOCAL: i64 = -4;
@@ -85,6 +86,11 @@ impl Topic {
     /// Returns a handle for a copy of this topic in another cluster.
     pub fn copy_in(&self, cluster: &Cluster) -> Self {
         Self { bootstrap: cluster.kafka(1).to_owned(), ..self.clone() }
+    }
+
+    /// Makes the next batches differ from those of other copies, even if their producers get the same ids.
+    pub fn diverge(&mut self) {
+        self.first_timestamp += 1;
     }
 
     pub fn end(&self) -> i64 {
