@@ -348,6 +348,7 @@ pub enum Command {
         node: NodeId,
         number: u64,
         token: u64,
+        has_takeover: bool,
     },
     /// Creates a topic from a backup, with its id and remote logs. Repeating the command changes nothing.
     RestoreRemoteTopic {
@@ -579,7 +580,9 @@ fn dispatch_remote(draft: &mut Draft<'_>, command: &Command) -> Result<(), Rejec
             remote_store::report_reader(draft, *node, *claim, *is_reader);
         }
         Command::ForgetRemoteTopics { topics } => remote_store::forget_topics(draft, topics),
-        Command::TakeRemoteStore { node, number, token } => remote_store::take(draft, *node, *number, *token),
+        Command::TakeRemoteStore { node, number, token, has_takeover } => {
+            remote_store::take(draft, *node, *number, *token, *has_takeover);
+        }
         Command::RestoreRemoteTopic { name, id, configs, partitions } => {
             remote::restore_topic(draft, name, *id, configs, partitions)?;
         }

@@ -68,11 +68,15 @@ pub(super) fn report_reader(draft: &mut Draft<'_>, node: NodeId, claim: Claim, i
     }
 }
 
-pub(super) fn take(draft: &mut Draft<'_>, node: NodeId, number: u64, token: u64) {
+pub(super) fn take(draft: &mut Draft<'_>, node: NodeId, number: u64, token: u64, has_takeover: bool) {
     let index = draft.env.index;
     if has_url(draft, node) {
         let known_brokers = find_running(draft, node);
-        change_store(draft, |store| Some(RemoteStore { known_brokers, ..store.taken(node, number, token, index)? }));
+        change_store(draft, |store| {
+            let next = store.taken(node, number, token, index)?;
+            let taken_over_at = if has_takeover { number } else { next.taken_over_at };
+            Some(RemoteStore { known_brokers, taken_over_at, ..next })
+        });
     }
 }
 
@@ -93,6 +97,7 @@ pub(super) fn note_registration(draft: &mut Draft<'_>, node: NodeId, earlier: Op
 
         // No reboot explains copied files. Such a cluster does not compete, so the original's uploads never stop.
         if is_copy && !has_proof {
+            next.is_forked |= next.ownership != Ownership::Foreign;
             next = next.surrendered();
         }
         (next != *store).then_some(next)

@@ -147,14 +147,18 @@ pub struct RemoteStore {
     /// The last claim for which no known broker was running, unless an operator has claimed the directory since. This
     /// cluster may be a clone, so it keeps every object that it has not written since that claim (T9).
     pub inherited_before: Option<Claim>,
-    /// The number of the last claim that took the directory while it was foreign, or 0. A backup from before that claim
-    /// may have been written by another copy of the cluster.
+    /// The number of the last claim that came with a takeover, or 0. A backup from before that claim may have been
+    /// written by another copy of the cluster.
     pub taken_over_at: u64,
+    /// Whether the directory is foreign because this cluster has lost a round or has started from copied files. A
+    /// recovery alone also makes it foreign, but does not show that a second copy has run.
+    pub is_forked: bool,
 }
 
 impl RemoteStore {
     pub(super) fn digest(&self) -> Digest {
-        let flags = (self.ownership as u32) << 3
+        let flags = u32::from(self.is_forked) << 5
+            | (self.ownership as u32) << 3
             | u32::from(self.inherited_before.is_some()) << 2
             | u32::from(self.previous_claim.is_some()) << 1
             | u32::from(self.is_claim_verified);

@@ -44,6 +44,7 @@ impl RemoteStore {
             known_brokers: BTreeSet::new(),
             inherited_before: None,
             taken_over_at: 0,
+            is_forked: false,
         }
     }
 
@@ -73,6 +74,9 @@ impl RemoteStore {
             // The conflict notice takes this number from the metadata. If a broker took it from the store instead, it
             // could wake from a long pause and contest a claim that its own cluster has made since.
             next.claim.number = newest.min(MAX_REPORTED_NUMBER).max(claim.number);
+
+            // Only recovered metadata that had no directory loses the first claim, and it loses to its own past.
+            next.is_forked = claim.number > 1;
         } else if let Some(previous) = self.previous_claim {
             // Only an operator's claim, which has no previous one, ends a conflict.
             next.ownership = ownership.max(self.ownership);
@@ -92,6 +96,7 @@ impl RemoteStore {
             readers: BTreeSet::new(),
             inherited_before: None,
             taken_over_at: if self.ownership == Ownership::Foreign { number } else { self.taken_over_at },
+            is_forked: false,
             ..self.clone()
         })
     }

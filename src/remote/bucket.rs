@@ -128,7 +128,7 @@ impl Bucket {
             if header.next_offset() > offset {
                 return Ok(Some(header));
             }
-            rest = &rest[header.size()..];
+            rest = rest.get(header.size()..).unwrap_or_default();
         }
         Ok(None)
     }

@@ -9,6 +9,7 @@
 //!    owner/marker                       shows that this is the cluster's directory
 //!    owner/claim-<number>-<token>       shows which copy of the cluster uses it
 //!    owner/conflict-<number>-<token>    left by a copy that has found another one's claim
+//!    owner/fork-<number>-<token>        shows that two copies of the cluster have run
 //!    owner/takeover-<number>-<token>    the segment lists of the cluster to which an operator gave the directory
 //!    backups/<claim>-<index>-<nonce>    the metadata and the group offsets
 //!    topics/<topic id>/<partition>/
@@ -48,7 +49,9 @@
 //!   metadata, the first leader of every partition that may have been tiered since looks for a newer segment list,
 //!   unless an operator then gives up the topic's remote records. A list is adopted only if its records agree with
 //!   those of the local log and of the current list, where they have the same offset in the same epoch. If two lists
-//!   disagree and neither of those decides, the leader waits.
+//!   disagree and neither of those decides, the leader waits. It also waits instead of adopting a disputed list (T8),
+//!   unless the local log has the list's last batch and the list deletes no records. Without a fork marker, the
+//!   original has not run since a clone did, so the clone's uploads are the only continuation, and are adopted.
 //! - **T7.** The cluster's directory has a random name and a marker, which one broker writes before the metadata
 //!   records the name. A node writes or deletes only while it sees the marker and the cluster's latest claim, and a
 //!   leader looks again between an upload and its commit.
@@ -63,6 +66,9 @@
 //!   Each segment list records the number of its writer's claim. Before an operator claims a foreign directory, the
 //!   cluster writes a *takeover*, which names its current lists and is never deleted. No leader adopts another list
 //!   from before that claim, unless the cluster did not know the topic or had yet to look for the partition's lists.
+//!   A cluster that has lost a round or has started from copied files writes a *fork marker* before its notice. A
+//!   notice alone proves no fork, because every recovered cluster leaves one. Only an operator deletes the marker. It
+//!   makes every list *disputed* that no takeover decides and that was written before the next claim of an operator.
 //! - **T9.** Only the keeper deletes objects, with an image from before `verified_index`. It deletes only those that no
 //!   later version can name and that the newest backup does not name: those of an older `UploadId` than the
 //!   `RemoteLog`'s that are not in its segment list, and those of a topic whose purge the metadata records. A backup
@@ -100,10 +106,10 @@ pub use error::RemoteError;
 pub use keys::{
     ObjectKind, PartitionKey, TOPICS_PREFIX, object_key, parse_object_name, partition_prefix, topic_prefix,
 };
-pub use owner::{MARKER_KEY, OwnerObjects, claim_key, conflict_key};
+pub use owner::{GENERATION_SIZE, MARKER_KEY, OwnerObjects, claim_key, conflict_key, fork_key, generation};
 pub use rate_limiter::RateLimiter;
 pub use segment_list::{RemoteSegment, SegmentList};
 pub use stats::{DamagedObject, LastError, Operation, OperationCounts, RemoteCounts, RemoteStats};
 pub use summary::{Block, Summary};
-pub use takeover::Takeovers;
+pub use takeover::{ListVerdict, Takeovers};
 pub use writer::SegmentWriter;

@@ -9,11 +9,20 @@ use crate::metadata::remote::{Ownership, RemoteStore};
 const OWNER_PREFIX: &str = "owner/";
 const CLAIM_PREFIX: &str = "owner/claim-";
 const CONFLICT_PREFIX: &str = "owner/conflict-";
+const FORK_PREFIX: &str = "owner/fork-";
 const TAKEOVER_PREFIX: &str = "owner/takeover-";
 pub const MARKER_KEY: &str = "owner/marker";
 
 /// The most objects in the listing. The keeper deletes old claims, so there are normally only a few.
 const MAX_OWNER_OBJECTS: usize = 100_000;
+
+/// The count of numbers in one generation. Ten rounds per second would need 30 years to use them up.
+pub const GENERATION_SIZE: u64 = 10_000_000_000;
+
+/// Returns the generation of a claim's number. Each claim of an operator begins a new one.
+pub fn generation(number: u64) -> u64 {
+    number / GENERATION_SIZE
+}
 
 pub fn claim_key(number: u64, token: u64) -> String {
     numbered_key(CLAIM_PREFIX, number, token)
@@ -21,6 +30,10 @@ pub fn claim_key(number: u64, token: u64) -> String {
 
 pub fn conflict_key(number: u64, token: u64) -> String {
     numbered_key(CONFLICT_PREFIX, number, token)
+}
+
+pub fn fork_key(number: u64, token: u64) -> String {
+    numbered_key(FORK_PREFIX, number, token)
 }
 
 pub(super) fn takeover_key(number: u64, token: u64) -> String {
@@ -47,6 +60,8 @@ pub struct OwnerObjects {
     pub claims: Vec<(u64, u64)>,
     /// The same for each conflict notice.
     pub conflicts: Vec<(u64, u64)>,
+    /// The same for each fork marker.
+    pub forks: Vec<(u64, u64)>,
     /// The same for each takeover.
     pub takeovers: Vec<(u64, u64)>,
 }
@@ -58,6 +73,7 @@ impl Bucket {
             owner.has_marker |= object.key == MARKER_KEY;
             owner.claims.extend(parse_numbered_key(CLAIM_PREFIX, &object.key));
             owner.conflicts.extend(parse_numbered_key(CONFLICT_PREFIX, &object.key));
+            owner.forks.extend(parse_numbered_key(FORK_PREFIX, &object.key));
             owner.takeovers.extend(parse_numbered_key(TAKEOVER_PREFIX, &object.key));
         }
         Ok(owner)

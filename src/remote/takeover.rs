@@ -12,7 +12,7 @@ use super::bucket::Bucket;
 use super::encoding::{self, MAX_OBJECT_BYTES, Magic};
 use super::error::RemoteError;
 use super::keys::PartitionKey;
-use super::owner::{OwnerObjects, takeover_key};
+use super::owner::{OwnerObjects, fork_key, generation, takeover_key};
 use super::segment_list::{SegmentList, encode_name};
 use crate::base::ids::{MetadataIndex, TopicId};
 use crate::grpc::remote as proto;
@@ -53,29 +53,46 @@ impl Bucket {
     }
 }
 
-/// The takeovers of a directory, newest first. Each is read only when a list is older than it.
+/// The result of checking a segment list against the takeovers and fork markers.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ListVerdict {
+    Allowed,
+    /// An operator has given the list up.
+    Rejected,
+    /// The fork marker with this key shows that either of two copies may have written the list.
+    Disputed(String),
+}
+
+/// The takeovers of a directory, and the forks that they may decide.
 #[derive(Default)]
-pub struct Takeovers(Vec<(u64, u64, Option<proto::Takeover>)>);
+pub struct Takeovers {
+    /// Newest first. Each is read only when a list is older than it.
+    effective: Vec<(u64, u64, Option<proto::Takeover>)>,
+    newest_fork: Option<(u64, u64)>,
+}
 
 impl Takeovers {
     /// Leaves out a takeover whose claim was never written, because the other cluster then still owns the directory.
     pub fn of(owner: &OwnerObjects) -> Self {
         let has_taken_effect = |number: u64| owner.claims.iter().any(|(claim, _)| *claim >= number);
         let effective = owner.takeovers.iter().rev().filter(|(number, _)| has_taken_effect(*number));
-        Self(effective.map(|(number, token)| (*number, *token, None)).collect())
+        Self {
+            effective: effective.map(|(number, token)| (*number, *token, None)).collect(),
+            newest_fork: owner.forks.last().copied(),
+        }
     }
 
-    /// Returns whether an operator has given `list` up. The newest takeover that decides about its partition counts.
+    /// Returns whether `list` may be adopted. The newest takeover that decides about its partition counts.
     /// Fails if a takeover cannot be read, because either guess could be wrong.
-    pub async fn rejects(
+    pub async fn check(
         &mut self,
         bucket: &Bucket,
         key: PartitionKey,
         list: &SegmentList,
-    ) -> Result<bool, RemoteError> {
+    ) -> Result<ListVerdict, RemoteError> {
         let name = encode_name(key, list.version);
         let partition = encode_name(key, NO_UPLOAD);
-        for (number, token, loaded) in &mut self.0 {
+        for (number, token, loaded) in &mut self.effective {
             if list.claim >= *number {
                 break;
             }
@@ -85,9 +102,12 @@ impl Takeovers {
             };
             let takeover = loaded.insert(takeover);
             if takeover.topics.contains(&name.topic_id) && !takeover.undecided.contains(&partition) {
-                return Ok(!takeover.kept.contains(&name));
+                return Ok(if takeover.kept.contains(&name) { ListVerdict::Allowed } else { ListVerdict::Rejected });
             }
         }
-        Ok(false)
+
+        // Only the copy that an operator has chosen writes lists in a later generation.
+        let fork = self.newest_fork.filter(|(number, _)| generation(*number) >= generation(list.claim));
+        Ok(fork.map_or(ListVerdict::Allowed, |(number, token)| ListVerdict::Disputed(fork_key(number, token))))
     }
 }

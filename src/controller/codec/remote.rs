@@ -40,9 +40,12 @@ pub(super) fn encode_command(command: &Command) -> Option<proto::RemoteCommand> 
         Command::ForgetRemoteTopics { topics } => {
             Action::ForgetTopics(RemoteTopics { topic_ids: encode_topic_ids(topics) })
         }
-        Command::TakeRemoteStore { node, number, token } => {
-            Action::TakeStore(proto::TakeRemoteStore { node_id: node.0, number: *number, token: *token })
-        }
+        Command::TakeRemoteStore { node, number, token, has_takeover } => Action::TakeStore(proto::TakeRemoteStore {
+            node_id: node.0,
+            number: *number,
+            token: *token,
+            has_takeover: *has_takeover,
+        }),
         Command::RestoreRemoteTopic { name, id, configs, partitions } => {
             let partitions = partitions.iter().map(|log| proto::RestoredPartition { log: log.map(encode_log) });
             Action::RestoreTopic(proto::RestoreRemoteTopic {
@@ -80,9 +83,12 @@ pub(super) fn decode_command(command: proto::RemoteCommand) -> Result<Command, M
             Command::ReportRemoteReader { node: NodeId(it.node_id), claim, is_reader: it.is_reader }
         }
         Action::ForgetTopics(it) => Command::ForgetRemoteTopics { topics: decode_topic_ids(&it.topic_ids)? },
-        Action::TakeStore(it) => {
-            Command::TakeRemoteStore { node: NodeId(it.node_id), number: it.number, token: it.token }
-        }
+        Action::TakeStore(it) => Command::TakeRemoteStore {
+            node: NodeId(it.node_id),
+            number: it.number,
+            token: it.token,
+            has_takeover: it.has_takeover,
+        },
         Action::SkipSchemaIds(token) => Command::SkipSchemaIds { token },
         Action::RestoreTopic(it) => Command::RestoreRemoteTopic {
             id: decode_topic_id(&it.topic_id)?,

@@ -288,7 +288,7 @@ fn claims_and_readers_ignore_late_and_repeated_commands() {
     site.world.run_ok(Command::Remove { node: NodeId(2), must_be_empty: false });
     assert_eq!(site.store().readers.len(), 0);
 
-    let take = |node, number| Command::TakeRemoteStore { node: NodeId(node), number, token: 9 };
+    let take = |node, number| Command::TakeRemoteStore { node: NodeId(node), number, token: 9, has_takeover: false };
     site.ignore(&take(1, second.number));
     site.ignore(&take(3, 6));
     site.apply(&take(1, 6));
@@ -395,7 +395,8 @@ fn a_clone_keeps_what_it_has_inherited_until_an_operator_claims() {
     // An operator's claim also counts if it comes before the first round after a reboot.
     site.stop_all();
     site.reboot(1, "later");
-    site.apply(&Command::TakeRemoteStore { node: NodeId(1), number: 100, token: 9 });
+    site.apply(&Command::TakeRemoteStore { node: NodeId(1), number: 100, token: 9, has_takeover: true });
+    assert_eq!(site.store().taken_over_at, 100, "the directory was not foreign, but a takeover was written");
     assert!(site.renew(1));
     assert_eq!(site.store().inherited_before, None);
 }

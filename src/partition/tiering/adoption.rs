@@ -3,7 +3,7 @@
 //! Nothing shows whether such a list was ever committed, and that does not matter. It names only records that were
 //! committed in the partition (T3), and its objects were written before it (T1). The exception is a list
 //! of another copy of the cluster, which is passed over if its records disagree with this cluster's (T6), or if a
-//! takeover rejects it (T8).
+//! takeover rejects it (T8). If two copies have run and nothing shows which one wrote it, the search fails.
 
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ use crate::log::EpochStart;
 use crate::metadata::remote::{RemoteLog, RemoteSegments, UploadId};
 use crate::partition::state::Partition;
 use crate::remote::{
-    Bucket, ObjectKind, PartitionKey, RemoteAccess, RemoteError, RemoteObject, SegmentList, Takeovers, object_key,
+    Bucket, ListVerdict, ObjectKind, PartitionKey, RemoteAccess, RemoteError, RemoteObject, SegmentList, Takeovers,
+    object_key,
 };
 
 /// A copy of what a replica knows about its log and the remote log.
@@ -97,6 +98,7 @@ struct Candidate {
     segments: RemoteSegments,
     /// The result of its comparison with the local log.
     local: Agreement,
+    verdict: ListVerdict,
 }
 
 /// Reads every newer list, because any number of another copy's lists may come before this cluster's.
@@ -132,7 +134,8 @@ async fn choose_list(
             }
             read => read?,
         };
-        if takeovers.rejects(bucket, key, &list).await? || !history.accepts(&list, segments.end, must_continue) {
+        let verdict = takeovers.check(bucket, key, &list).await?;
+        if verdict == ListVerdict::Rejected || !history.accepts(&list, segments.end, must_continue) {
             continue;
         }
         if let Some(committed) = &committed
@@ -169,7 +172,15 @@ async fn choose_list(
                 _ => return Err(describe_tie(key, &best.list, &list, offset)),
             }
         }
-        best = Some(Candidate { list, segments, local });
+        best = Some(Candidate { list, segments, local, verdict });
+    }
+
+    // Both copies use the same epochs, so only a local log with the same records shows that the list does no harm.
+    if let Some(Candidate { list, segments, local, verdict: ListVerdict::Disputed(fork) }) = &best {
+        let start = history.remote.map_or(history.start, |remote| remote.start);
+        if list.start > start || !local.confirms(segments.end.plus(-1)) {
+            return Err(describe_dispute(key, list, fork));
+        }
     }
     Ok(best.map(|best| (best.list, best.segments)))
 }
@@ -195,6 +206,15 @@ fn describe_tie(key: PartitionKey, first: &SegmentList, second: &SegmentList, of
     RemoteError::Unavailable(format!(
         "{first} and {second} have different records at offset {offset}, so two copies of the cluster have written \
          them; stop the copy that you do not want, and move the .list objects that it has written out of the store"
+    ))
+}
+
+fn describe_dispute(key: PartitionKey, list: &SegmentList, fork: &str) -> RemoteError {
+    let list = object_key(key, list.version, ObjectKind::List);
+    RemoteError::Unavailable(format!(
+        "two copies of the cluster have run, and either may have written {list}; stop the copy that you do not want, \
+         and move its .list objects of all partitions out of the store; if the remaining ones are this cluster's, \
+         delete {fork} to adopt them"
     ))
 }
 
@@ -271,7 +291,7 @@ mod tests {
     use crate::metadata::remote::{Checksum, RemoteRecord};
     use crate::metadata::{Image, MetadataRecord};
     use crate::record::{Batch, BatchBuilder, BatchHeader};
-    use crate::remote::{RemoteSegment, SegmentWriter, claim_key};
+    use crate::remote::{GENERATION_SIZE, RemoteSegment, SegmentWriter, claim_key, fork_key};
 
     impl LocalBatches for Vec<Batch> {
         fn read_header(&self, offset: Offset) -> impl Future<Output = Result<Option<BatchHeader>, RemoteError>> + Send {
@@ -444,6 +464,28 @@ mod tests {
         bucket.put(damaged, bytes::Bytes::from_static(b"no takeover")).await.unwrap();
         write_claim(&bucket, 400).await;
         assert!(matches!(adopt(&bucket).await, Err(RemoteError::Corrupt { .. })));
+    }
+
+    #[tokio::test]
+    async fn a_disputed_list_is_not_adopted_until_an_operator_decides() {
+        let bucket = Bucket::new(Arc::new(MemoryStore::default()), "cluster", Arc::default());
+        let fork = fork_key(2, 1);
+        let text = bytes::Bytes::from_static(b"fork");
+        let log = write_list(&bucket, 7, 3).await;
+        bucket.put(&fork, text.clone()).await.unwrap();
+        assert!(adopt(&bucket).await.unwrap_err().to_string().contains(&fork));
+        bucket.delete(std::slice::from_ref(&fork)).await.unwrap();
+        assert_eq!(adopt(&bucket).await, Ok(Some(7)), "the operator has deleted the marker");
+
+        bucket.put(&fork, text).await.unwrap();
+        write_takeover(&bucket, GENERATION_SIZE, RemoteLog::UNKNOWN).await;
+        write_claim(&bucket, GENERATION_SIZE).await;
+        assert!(adopt(&bucket).await.unwrap_err().to_string().contains(&fork), "a claim of a waiting cluster");
+        write_takeover(&bucket, 2 * GENERATION_SIZE, log).await;
+        write_claim(&bucket, 2 * GENERATION_SIZE).await;
+        assert_eq!(adopt(&bucket).await, Ok(Some(7)), "a takeover has kept the list");
+        write_list(&bucket, 8, 2 * GENERATION_SIZE).await;
+        assert_eq!(adopt(&bucket).await, Ok(Some(8)), "the chosen copy has uploaded again");
     }
 
     #[test]

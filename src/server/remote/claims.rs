@@ -27,10 +27,7 @@ use std::time::Duration;
 use crate::base::ids::NodeId;
 use crate::controller::Command;
 use crate::metadata::remote::{Ownership, RemoteStore};
-use crate::remote::{OwnerObjects, claim_key, conflict_key};
-
-/// The count of numbers in one generation. Ten rounds per second would need 30 years to use them up.
-const GENERATION_SIZE: u64 = 10_000_000_000;
+use crate::remote::{GENERATION_SIZE, OwnerObjects, claim_key, conflict_key, generation};
 
 /// The least time that is allowed for each round of a keeper that is not fenced, however short the interval is. A slow
 /// keeper must not be replaced all the time, because its successor deletes nothing in its first rounds.
@@ -148,10 +145,6 @@ fn has_notice(store: &RemoteStore, owner: &OwnerObjects) -> bool {
 
 fn newest_number(owner: &OwnerObjects) -> u64 {
     owner.claims.iter().map(|(number, _)| *number).max().unwrap_or(0)
-}
-
-fn generation(number: u64) -> u64 {
-    number / GENERATION_SIZE
 }
 
 /// Returns the number for an operator's claim, or `None` if an object in the store has left none.

@@ -16,7 +16,7 @@ use crate::controller::Command;
 use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::remote::{Claim, Ownership, RemoteStore};
-use crate::remote::{Bucket, MARKER_KEY, RemoteAccess, claim_key};
+use crate::remote::{Bucket, MARKER_KEY, RemoteAccess, claim_key, fork_key};
 
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -25,6 +25,7 @@ const MAX_STEPS: usize = 12;
 
 /// The content of the marker, the claims and the notices, of which only the names matter.
 const OWNER_TEXT: &str = "A Dohle cluster uses this directory. Do not delete this object.\n";
+const FORK_TEXT: &str = "Two copies of a Dohle cluster have run with this directory.\n";
 
 /// Measures how long the claim has stayed the same.
 pub(super) struct Schedule {
@@ -114,6 +115,11 @@ async fn take_steps(
                 }
             }
             Step::Put(key) => {
+                // A forked cluster writes only its notice. The fork marker comes first, so a failure repeats both, and
+                // a marker that an operator has deleted does not return.
+                if store.is_forked {
+                    bucket.put(&fork_key(store.claim.number, store.claim.token), FORK_TEXT.into()).await?;
+                }
                 bucket.put(&key, OWNER_TEXT.into()).await?;
                 owner = bucket.read_owner().await?;
             }
@@ -241,10 +247,12 @@ pub async fn take_store(broker: &Broker, accepts_loss: bool) -> Result<(), Hinte
     }
 
     let token = broker.world().entropy.next_u64();
+    let has_takeover = takeover.is_some();
     if let Some(image) = takeover {
         Box::pin(bucket.write_takeover(number, token, &image)).await?;
     }
-    submit(broker, &Command::TakeRemoteStore { node: broker.node(), number, token }, "TakeRemoteStore").await?;
+    let command = Command::TakeRemoteStore { node: broker.node(), number, token, has_takeover };
+    submit(broker, &command, "TakeRemoteStore").await?;
     warn!(event = "remote.store_claimed", number, "an operator claimed the directory in the store for this cluster");
     Box::pin(run_round(broker, &bucket, None)).await?.check()?;
 

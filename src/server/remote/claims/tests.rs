@@ -26,6 +26,7 @@ impl Directory {
             claims: self.claims.iter().copied().collect(),
             conflicts: self.conflicts.iter().copied().collect(),
             takeovers: Vec::new(),
+            forks: Vec::new(),
         }
     }
 
@@ -74,7 +75,7 @@ impl Cluster {
             Command::RenewRemoteClaim { node, previous, token } => store.renewed(node, previous, token, index),
             Command::ReportRemoteClaim { claim, ownership, newest } => store.reported(claim, ownership, newest),
             Command::ReportRemoteReader { node, claim, is_reader } => store.with_reader(node, claim, is_reader),
-            Command::TakeRemoteStore { node, number, token } => store.taken(node, number, token, index),
+            Command::TakeRemoteStore { node, number, token, .. } => store.taken(node, number, token, index),
             _ => unreachable!("unexpected command {command:?}"),
         };
         self.history.extend(next);
@@ -146,7 +147,12 @@ impl Model {
         let directory = self.clusters[cluster].nodes[node].directory;
         self.directories[directory].has_marker = true;
         let number = begin_generation(self.store(cluster), &self.directories[directory].list()).unwrap();
-        let command = Command::TakeRemoteStore { node: NodeId(node as i32), number, token: self.rng.next_u64() };
+        let command = Command::TakeRemoteStore {
+            node: NodeId(node as i32),
+            number,
+            token: self.rng.next_u64(),
+            has_takeover: false,
+        };
         Request { cluster, directory, step: Step::submit(command) }
     }
 

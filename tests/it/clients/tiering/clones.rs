@@ -148,6 +148,28 @@ fn a_recovery_before_a_claim_does_not_adopt_uploads_that_contradict_the_log() {
 }
 
 #[test]
+fn a_recovery_after_a_conflict_waits_until_the_operator_accepts_a_continuation() {
+    let store = Store::new();
+    let Twins { mut original, mut clone, topic, .. } = Twins::start(&store);
+    let mut cloned_topic = topic.copy_in(&clone);
+    cloned_topic.append(2);
+    cloned_topic.wait_until_tiered();
+    clone.stop(1);
+
+    original.restart(1);
+    let find = |prefix: &str| store.list().into_iter().find(|path| file_name(path).starts_with(prefix));
+    poll_until("the original leaves a notice", || find("conflict-"), Option::is_some);
+    stop_and_recover(&mut original);
+    original.restart(1);
+    poll_until("a leader is elected", || topic.connect_to_leader().is_some(), |is_elected| *is_elected);
+    assert!(topic.try_fetch(0).is_err());
+
+    // The clone has uploaded one batch more than the original has.
+    fs::remove_file(find("fork-").unwrap()).unwrap();
+    topic.wait_for_offset(LATEST, cloned_topic.tail());
+}
+
+#[test]
 fn inherited_objects_are_deleted_after_a_claim() {
     let store = Store::new();
     let twins = Twins::start(&store);
