@@ -17,7 +17,7 @@ use super::coordinators::ChangedTopics;
 use super::store_waits::StoreWait;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::controller::{Command, RemoteAction, RemoteLogChange};
+use crate::controller::{Command, RemoteAction, RemoteCommand, RemoteLogChange};
 use crate::metadata::remote::RemoteLog;
 use crate::partition::{
     Partition, PartitionError, RecoveredList, RestartStep, RestartWork, StartState, find_recovered_list,
@@ -198,7 +198,7 @@ impl Restart {
         let topic = self.partition.topic;
         let index = self.partition.index;
         let changes = vec![RemoteLogChange { topic, index, leader_epoch, action }];
-        let command = Command::ChangeRemoteLogs { node: self.broker.node(), changes };
+        let command = Command::Remote(RemoteCommand::ChangeRemoteLogs { node: self.broker.node(), changes });
         let origin = broker_origin("AdoptRemoteLog");
         let submitted = self.broker.submit(&command, &origin, COMMIT_TIMEOUT).await;
         submitted.map_err(|error| StepError::NotCommitted(error.to_string()))?;

@@ -122,15 +122,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         | Command::SyncMirror { .. }
         | Command::ClearMirrorLoss { .. }
         | Command::ReportMirrorProgress { .. } => Request::Mirror(mirrors::encode_command(command)?),
-        Command::ChangeRemoteLogs { .. }
-        | Command::CreateRemoteStore { .. }
-        | Command::RenewRemoteClaim { .. }
-        | Command::ReportRemoteClaim { .. }
-        | Command::ReportRemoteReader { .. }
-        | Command::ForgetRemoteTopics { .. }
-        | Command::TakeRemoteStore { .. }
-        | Command::SkipSchemaIds { .. }
-        | Command::RestoreRemoteTopic { .. } => Request::Remote(remote::encode_command(command)?),
+        Command::Remote(it) => Request::Remote(remote::encode_command(it)),
     })
 }
 
@@ -222,7 +214,7 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::AlterQuotas(it) => security::decode_alter_quotas(it)?,
         Request::SetSecurityStage(it) => security::decode_set_stage(it)?,
         Request::Mirror(it) => mirrors::decode_command(it)?,
-        Request::Remote(it) => remote::decode_command(it)?,
+        Request::Remote(it) => Command::Remote(remote::decode_command(it)?),
     })
 }
 

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use super::configs::value_too_long;
 use super::{
     AclChange, AlterConfigs, AlterQuotas, AlterReassignments, AlterUsers, Command, ConfigOperation, ConfigTarget,
-    CreatePartitions, CreateTopics, Rejection, RejectionCode, SourceTopic, TopicNameOrId,
+    CreatePartitions, CreateTopics, Rejection, RejectionCode, RemoteCommand, SourceTopic, TopicNameOrId,
 };
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::metadata::limits::MAX_STRING_BYTES;
@@ -135,7 +135,7 @@ impl CommandSize {
             }
             Command::DemoteTopics { topics, .. } => self.add_fields(5 * topics.len()),
             Command::SyncMirror { topics, acls, .. } => self.add_source(topics, acls),
-            Command::RestoreRemoteTopic { name, configs, partitions, .. } => {
+            Command::Remote(RemoteCommand::RestoreRemoteTopic { name, configs, partitions, .. }) => {
                 self.add_backup(name, configs, partitions.len())
             }
             // These commands have a fixed size, or a node chooses their contents.
@@ -153,14 +153,16 @@ impl CommandSize {
             | Command::DeleteMirror { .. }
             | Command::ReportMirrorProgress { .. }
             | Command::ClearMirrorLoss { .. }
-            | Command::ChangeRemoteLogs { .. }
-            | Command::CreateRemoteStore { .. }
-            | Command::RenewRemoteClaim { .. }
-            | Command::ReportRemoteClaim { .. }
-            | Command::ReportRemoteReader { .. }
-            | Command::ForgetRemoteTopics { .. }
-            | Command::TakeRemoteStore { .. }
-            | Command::SkipSchemaIds { .. }
+            | Command::Remote(
+                RemoteCommand::ChangeRemoteLogs { .. }
+                | RemoteCommand::CreateRemoteStore { .. }
+                | RemoteCommand::RenewRemoteClaim { .. }
+                | RemoteCommand::ReportRemoteClaim { .. }
+                | RemoteCommand::ReportRemoteReader { .. }
+                | RemoteCommand::ForgetRemoteTopics { .. }
+                | RemoteCommand::TakeRemoteStore { .. }
+                | RemoteCommand::SkipSchemaIds { .. },
+            )
             | Command::CreateCluster(_)
             | Command::Activate { .. }
             | Command::AllocateNodeId { .. }

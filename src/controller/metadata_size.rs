@@ -8,7 +8,7 @@
 //! A replica takes far more memory on its broker than its partition takes in the metadata, so the partitions that
 //! tenants own have a second bound. A broker has at most one replica of each, however they are assigned.
 
-use super::{Command, ConfigOperation, Env, Rejection, RejectionCode, deleted_topics};
+use super::{Command, ConfigOperation, Env, Rejection, RejectionCode, RemoteCommand, deleted_topics};
 use crate::base::ledger::{Ledger, LimitExceeded, Owner, Usage};
 use crate::metadata::Image;
 use crate::metadata::acls::Effect;
@@ -102,7 +102,9 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         Command::DryRun(command) => is_essential(command, image),
         // Groups, transactions and the schema registry do not work without their topics.
         Command::CreateTopics(request) => request.topics.iter().all(|topic| image.is_internal_topic(&topic.name)),
-        Command::CreatePartitions(_) | Command::CreateMirror { .. } | Command::RestoreRemoteTopic { .. } => false,
+        Command::CreatePartitions(_)
+        | Command::CreateMirror { .. }
+        | Command::Remote(RemoteCommand::RestoreRemoteTopic { .. }) => false,
         // This command applies the bound to each of its topics and ACLs.
         Command::SyncMirror { .. } => true,
         // A longer name makes the caller the topic's owner, which needs room for all of it.
@@ -125,14 +127,16 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         | Command::FollowSource { .. }
         | Command::ReportMirrorProgress { .. }
         | Command::ClearMirrorLoss { .. }
-        | Command::ChangeRemoteLogs { .. }
-        | Command::CreateRemoteStore { .. }
-        | Command::RenewRemoteClaim { .. }
-        | Command::ReportRemoteClaim { .. }
-        | Command::ReportRemoteReader { .. }
-        | Command::ForgetRemoteTopics { .. }
-        | Command::TakeRemoteStore { .. }
-        | Command::SkipSchemaIds { .. }
+        | Command::Remote(
+            RemoteCommand::ChangeRemoteLogs { .. }
+            | RemoteCommand::CreateRemoteStore { .. }
+            | RemoteCommand::RenewRemoteClaim { .. }
+            | RemoteCommand::ReportRemoteClaim { .. }
+            | RemoteCommand::ReportRemoteReader { .. }
+            | RemoteCommand::ForgetRemoteTopics { .. }
+            | RemoteCommand::TakeRemoteStore { .. }
+            | RemoteCommand::SkipSchemaIds { .. },
+        )
         | Command::SetSecurityStage(_)
         | Command::DeleteAcls(_)
         | Command::DeleteTopics(_)

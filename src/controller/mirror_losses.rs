@@ -82,7 +82,7 @@ fn find_damaged(before: &Image, record: &MetadataRecord) -> Option<TopicId> {
     }
 }
 
-/// Returns the mirror that may gain a topic by `record` which its earlier checkpoints have left out.
+/// Returns the mirror to which `record` may add a topic that its earlier checkpoints have left out.
 fn find_widened(before: &Image, record: &MetadataRecord) -> Option<MirrorId> {
     let MetadataRecord::Mirror(record) = record else { return None };
     match record {

@@ -244,9 +244,7 @@ pub(super) fn promote(
 
     if is_whole {
         // A topic that was created after the caller's checks has not passed them.
-        let mut unpromoted = image
-            .mirrored_topics(id)
-            .filter(|(_, it)| matches!(it.phase, MirrorPhase::Demoting | MirrorPhase::Copying));
+        let mut unpromoted = image.mirrored_topics(id).filter(|(_, it)| it.awaits_promotion());
         if let Some((topic, _)) = unpromoted.find(|(topic, _)| !chosen.contains(&topic.id)) {
             let reason = format!("mirror {} has just gained the topic {}: try again", mirror.name, topic.name);
             return Err(RejectionCode::PolicyViolation.because(reason));

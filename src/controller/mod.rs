@@ -308,24 +308,20 @@ pub enum Command {
         index: MetadataIndex,
     },
 
-    /// Changes the remote logs of partitions that the node leads. Like the other commands of tiered storage that
-    /// brokers send by themselves, it is ignored if it is outdated, so the sender goes by what appears in its image.
-    ChangeRemoteLogs {
-        node: NodeId,
-        changes: Vec<RemoteLogChange>,
-    },
+    Remote(RemoteCommand),
+}
+
+/// A request that concerns tiered storage, or a restore from the store.
+///
+/// One that a broker sends by itself is ignored if it is outdated, so the sender goes by what appears in its image.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RemoteCommand {
+    /// Changes the remote logs of partitions that the node leads.
+    ChangeRemoteLogs { node: NodeId, changes: Vec<RemoteLogChange> },
     /// Names the cluster's directory in the store, and makes the first claim. The first such command wins.
-    CreateRemoteStore {
-        node: NodeId,
-        directory: String,
-        token: u64,
-    },
+    CreateRemoteStore { node: NodeId, directory: String, token: u64 },
     /// Makes the claim that follows the verified claim `previous`. The node becomes the keeper.
-    RenewRemoteClaim {
-        node: NodeId,
-        previous: Claim,
-        token: u64,
-    },
+    RenewRemoteClaim { node: NodeId, previous: Claim, token: u64 },
     /// Reports what a broker found in the store after it wrote the current claim.
     ReportRemoteClaim {
         claim: Claim,
@@ -334,20 +330,15 @@ pub enum Command {
         newest: u64,
     },
     /// Reports whether a broker saw the cluster's directory while `claim` was the current claim.
-    ReportRemoteReader {
-        node: NodeId,
-        claim: Claim,
-        is_reader: bool,
-    },
+    ReportRemoteReader { node: NodeId, claim: Claim, is_reader: bool },
     /// Reports that the objects of purged topics have been deleted.
-    ForgetRemoteTopics {
-        topics: Vec<TopicId>,
-    },
+    ForgetRemoteTopics { topics: Vec<TopicId> },
     /// Ends a conflict with another cluster, by making a claim whose number is above all that are in the store.
     TakeRemoteStore {
         node: NodeId,
         number: u64,
         token: u64,
+        /// Whether the node has written a takeover with this number (T8).
         has_takeover: bool,
     },
     /// Creates a topic from a backup, with its id and remote logs. Repeating the command changes nothing.
@@ -358,9 +349,7 @@ pub enum Command {
         partitions: Vec<Option<RemoteLog>>,
     },
     /// Orders the schema registry to skip the ids that a lost cluster may have assigned after its last backup.
-    SkipSchemaIds {
-        token: u64,
-    },
+    SkipSchemaIds { token: u64 },
 }
 
 impl Command {
@@ -521,15 +510,7 @@ fn dispatch_after_bootstrap(draft: &mut Draft<'_>, command: &Command) -> Result<
         | Command::SyncMirror { .. }
         | Command::ClearMirrorLoss { .. }
         | Command::ReportMirrorProgress { .. } => dispatch_mirror(draft, command),
-        Command::ChangeRemoteLogs { .. }
-        | Command::CreateRemoteStore { .. }
-        | Command::RenewRemoteClaim { .. }
-        | Command::ReportRemoteClaim { .. }
-        | Command::ReportRemoteReader { .. }
-        | Command::ForgetRemoteTopics { .. }
-        | Command::TakeRemoteStore { .. }
-        | Command::SkipSchemaIds { .. }
-        | Command::RestoreRemoteTopic { .. } => dispatch_remote(draft, command).map(|()| Reply::Done),
+        Command::Remote(command) => dispatch_remote(draft, command).map(|()| Reply::Done),
     }
 }
 
@@ -566,28 +547,29 @@ fn dispatch_mirror(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Re
     }
 }
 
-fn dispatch_remote(draft: &mut Draft<'_>, command: &Command) -> Result<(), Rejection> {
+fn dispatch_remote(draft: &mut Draft<'_>, command: &RemoteCommand) -> Result<(), Rejection> {
     match command {
-        Command::ChangeRemoteLogs { node, changes } => remote::change_logs(draft, *node, changes),
-        Command::CreateRemoteStore { node, directory, token } => remote_store::create(draft, *node, directory, *token)?,
-        Command::RenewRemoteClaim { node, previous, token } => {
+        RemoteCommand::ChangeRemoteLogs { node, changes } => remote::change_logs(draft, *node, changes),
+        RemoteCommand::CreateRemoteStore { node, directory, token } => {
+            remote_store::create(draft, *node, directory, *token)?
+        }
+        RemoteCommand::RenewRemoteClaim { node, previous, token } => {
             remote_store::renew_claim(draft, *node, *previous, *token)
         }
-        Command::ReportRemoteClaim { claim, ownership, newest } => {
+        RemoteCommand::ReportRemoteClaim { claim, ownership, newest } => {
             remote_store::report_claim(draft, *claim, *ownership, *newest);
         }
-        Command::ReportRemoteReader { node, claim, is_reader } => {
+        RemoteCommand::ReportRemoteReader { node, claim, is_reader } => {
             remote_store::report_reader(draft, *node, *claim, *is_reader);
         }
-        Command::ForgetRemoteTopics { topics } => remote_store::forget_topics(draft, topics),
-        Command::TakeRemoteStore { node, number, token, has_takeover } => {
+        RemoteCommand::ForgetRemoteTopics { topics } => remote_store::forget_topics(draft, topics),
+        RemoteCommand::TakeRemoteStore { node, number, token, has_takeover } => {
             remote_store::take(draft, *node, *number, *token, *has_takeover);
         }
-        Command::RestoreRemoteTopic { name, id, configs, partitions } => {
+        RemoteCommand::RestoreRemoteTopic { name, id, configs, partitions } => {
             remote::restore_topic(draft, name, *id, configs, partitions)?;
         }
-        Command::SkipSchemaIds { token } => schema_registry::skip_ids_once(draft, *token),
-        _ => unreachable!("the command should concern tiered storage"),
+        RemoteCommand::SkipSchemaIds { token } => schema_registry::skip_ids_once(draft, *token),
     }
     Ok(())
 }

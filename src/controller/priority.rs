@@ -1,6 +1,6 @@
 //! Separates the commands that keep the cluster running from those whose cost a client chooses.
 
-use super::Command;
+use super::{Command, RemoteCommand};
 
 /// How urgently the active controller treats a command.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,12 +37,14 @@ impl Command {
             | Self::AlterPartitions(_)
             | Self::ReportMirrorProgress { .. }
             | Self::ClearMirrorLoss { .. }
-            | Self::ChangeRemoteLogs { .. }
-            | Self::CreateRemoteStore { .. }
-            | Self::RenewRemoteClaim { .. }
-            | Self::ReportRemoteClaim { .. }
-            | Self::ReportRemoteReader { .. }
-            | Self::ForgetRemoteTopics { .. }
+            | Self::Remote(
+                RemoteCommand::ChangeRemoteLogs { .. }
+                | RemoteCommand::CreateRemoteStore { .. }
+                | RemoteCommand::RenewRemoteClaim { .. }
+                | RemoteCommand::ReportRemoteClaim { .. }
+                | RemoteCommand::ReportRemoteReader { .. }
+                | RemoteCommand::ForgetRemoteTopics { .. },
+            )
             | Self::AllocateProducerIds { .. } => Priority::Routine,
 
             Self::DryRun(_)
@@ -76,9 +78,11 @@ impl Command {
             | Self::PromoteMirror { .. }
             | Self::DemoteTopics { .. }
             | Self::FollowSource { .. }
-            | Self::TakeRemoteStore { .. }
-            | Self::RestoreRemoteTopic { .. }
-            | Self::SkipSchemaIds { .. }
+            | Self::Remote(
+                RemoteCommand::TakeRemoteStore { .. }
+                | RemoteCommand::RestoreRemoteTopic { .. }
+                | RemoteCommand::SkipSchemaIds { .. },
+            )
             | Self::SyncMirror { .. } => Priority::User,
         }
     }

@@ -102,8 +102,7 @@ impl Image {
         if let Some(loss) = &entry.local_loss {
             self.hash.toggle(loss_digest(id, loss));
         }
-        let mut phases = self.mirrors.topics_of(id).map(|(_, link)| link.phase);
-        let is_needed = phases.any(|phase| matches!(phase, MirrorPhase::Demoting | MirrorPhase::Copying));
+        let is_needed = self.mirrors.topics_of(id).any(|(_, link)| link.awaits_promotion());
         require(!is_needed, "a topic still depends on the mirror")
     }
 

@@ -36,7 +36,8 @@
 //!   moves the local start, and followers follow it. It moves it up to the start or, for local retention, to the end
 //!   of a remote segment whose id is below `RemoteStore::verified_index`, and then only if every replica is in
 //!   `RemoteStore::readers`. Followers never follow it past the remote end. A leader whose log starts after that end
-//!   counts as damaged if an in-sync follower has the records in between.
+//!   counts as damaged if an in-sync follower has the records in between. The placeholder of a search after a recovery
+//!   (T6) makes a partition tiered for its replicas, but not for `Image::is_tiered`.
 //! - **T5.** The leader reads an offset from the start up to the local start from the store. If that fails for any
 //!   reason, including a gap between the remote end and the local start, the reader gets a retriable storage error. It
 //!   never gets `OFFSET_OUT_OF_RANGE`, or later records instead. The timestamps and leader epochs of such
@@ -45,13 +46,17 @@
 //!   offset from the store, unless nothing before it is visible. It copies only the leader's local log. Elections do
 //!   not consider the store. A new leader whose log does not contain the remote end, with its epoch, restarts its log
 //!   there before it leads, so no remote offset is ever assigned again. A replica that has lost its producer snapshots
-//!   loads that state too before it leads or follows, and so does an upload that finds none. After a recovery of the
-//!   metadata, the first leader of every partition that may have been tiered since looks for a newer segment list,
-//!   unless an operator then gives up the topic's remote records. A list is adopted only if its records agree with
-//!   those of the local log and of the current list, where they have the same offset in the same epoch. If two lists
-//!   disagree and neither of those decides, the leader waits. It also waits instead of adopting a disputed list (T8),
-//!   unless the local log has the list's last batch and the list deletes no records. Without a fork marker, the
-//!   original has not run since a clone did, so the clone's uploads are the only continuation, and are adopted.
+//!   loads that state too before it leads or follows, and so does an upload that finds none.
+//!
+//!   After a recovery of the metadata, the first leader of every partition that may have been tiered since looks for a
+//!   newer segment list, unless an operator then gives up the topic's remote records. A list is adopted only if its
+//!   records agree with those of the local log and of the current list, where they have the same offset in the same
+//!   epoch. A compacted topic adopts no list whose offsets are all in the local log.
+//!
+//!   If two lists disagree and the local log confirms neither or both, the leader waits. It also waits instead of
+//!   adopting a disputed list (T8), unless the local log has the list's last batch and the list deletes no records.
+//!   Without a fork marker, the original has not run since a clone did, so the clone's uploads are the only
+//!   continuation, and are adopted.
 //! - **T7.** The cluster's directory has a random name and a marker, which one broker writes before the metadata
 //!   records the name. A node writes or deletes only while it sees the marker and the cluster's latest claim, and a
 //!   leader looks again between an upload and its commit.
@@ -60,21 +65,29 @@
 //!   higher one was forked from the cluster that uses the store, or has lost metadata. It stops uploading and deleting,
 //!   and leaves a *conflict notice*, on which the other cluster stops deleting. `dohle remote claim` ends either state.
 //!   `verified_index` is the index of the claim before the last verified one, so that the loser has had a whole round
-//!   to leave its notice. A claim proves *continuity* if a broker is running that is known to belong to the cluster: it
-//!   has run together with another such broker, and has since restarted only in the same place, if at all. A cluster
-//!   that starts from copied files without such a broker, or from recovered metadata, acts as if it had lost.
+//!   to leave its notice.
+//!
+//!   A claim proves *continuity* if a broker is running that is known to belong to the cluster: it has run together
+//!   with another such broker, and has since restarted only in the same place, if at all. A cluster that starts from
+//!   copied files without such a broker, or from recovered metadata, acts as if it had lost.
+//!
 //!   Each segment list records the number of its writer's claim. Before an operator claims a foreign directory, the
 //!   cluster writes a *takeover*, which names its current lists and is never deleted. No leader adopts another list
 //!   from before that claim, unless the cluster did not know the topic or had yet to look for the partition's lists.
+//!
 //!   A cluster that has lost a round or has started from copied files writes a *fork marker* before its notice. A
-//!   notice alone proves no fork, because every recovered cluster leaves one. Only an operator deletes the marker. It
-//!   makes every list *disputed* that no takeover decides and that was written before the next claim of an operator.
+//!   notice alone proves no fork, because every recovered cluster leaves one. Only an operator deletes the marker.
+//!   While it exists, a list is *disputed* if no takeover decides about it, and if it was written before the first
+//!   claim that an operator made after the fork.
 //! - **T9.** Only the keeper deletes objects, with an image from before `verified_index`. It deletes only those that no
 //!   later version can name and that the newest backup does not name: those of an older `UploadId` than the
-//!   `RemoteLog`'s that are not in its segment list, and those of a topic whose purge the metadata records. A backup
-//!   also names the replaced segment lists with deleted records that its group offsets, or those that wait to enter it,
-//!   still need. The oldest of them, its segments and all later objects then stay too. The keeper looks at the claims
-//!   again between listing objects and deleting them. No clock is involved. Unknown objects are only reported.
+//!   `RemoteLog`'s that are not in its segment list, and those of a topic whose purge the metadata records. The keeper
+//!   looks at the claims again between listing objects and deleting them. No clock is involved. Unknown objects are
+//!   only reported.
+//!
+//!   A backup also names the replaced segment lists with deleted records that its group offsets, or those that wait to
+//!   enter it, still need. The oldest of them, its segments and all later objects then stay too.
+//!
 //!   After a claim without continuity, the cluster may be a clone. Until `dohle remote claim`, it then deletes only its
 //!   backups from that claim on, and the uploads whose nonces repeat a part of that claim's token. All other objects
 //!   are *inherited*, and a purged topic that has any stays in the metadata.

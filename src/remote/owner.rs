@@ -1,4 +1,5 @@
-//! The objects that show who owns a directory of the store: its marker, claims, notices and takeovers (T7, T8).
+//! The objects that show who owns a directory of the store: its marker (T7), and its claims, conflict notices, fork
+//! markers and takeovers (T8).
 //!
 //! One listing reads them all, because only a takeover has contents that matter.
 
@@ -75,6 +76,16 @@ impl Bucket {
             owner.conflicts.extend(parse_numbered_key(CONFLICT_PREFIX, &object.key));
             owner.forks.extend(parse_numbered_key(FORK_PREFIX, &object.key));
             owner.takeovers.extend(parse_numbered_key(TAKEOVER_PREFIX, &object.key));
+        }
+        Ok(owner)
+    }
+
+    /// Like [`Self::read_owner`], but fails without the marker. Call it after a listing whose gaps matter, because a
+    /// directory that is not mounted looks like an empty one (T7).
+    pub async fn read_mounted_owner(&self) -> Result<OwnerObjects, RemoteError> {
+        let owner = self.read_owner().await?;
+        if !owner.has_marker {
+            return Err(RemoteError::Unavailable("this broker does not see the cluster's marker object".to_owned()));
         }
         Ok(owner)
     }

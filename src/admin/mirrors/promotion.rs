@@ -180,7 +180,7 @@ fn select(image: &Image, mirror: &Mirror, request: &PromoteMirrorRequest) -> Res
         if link.phase != MirrorPhase::Promoted {
             selection.unpromoted.push(topic.id);
         }
-        if matches!(link.phase, MirrorPhase::Copying | MirrorPhase::Demoting) {
+        if link.awaits_promotion() {
             selection.pending.push(topic.id);
         }
     }

@@ -15,7 +15,7 @@ use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::broker::controller_client::link::{SubmitError, broker_origin};
 use crate::broker::limits::COMMAND_TIMEOUT;
-use crate::controller::{Command, RemoteAction, RemoteLogChange};
+use crate::controller::{Command, RemoteAction, RemoteCommand, RemoteLogChange};
 use crate::metadata::remote::RemoteLog;
 
 /// How long changes are collected for a command. This also limits the entries that a broker adds to the metadata log.
@@ -95,7 +95,7 @@ impl Proposals {
 }
 
 async fn submit(broker: &Broker, changes: Vec<RemoteLogChange>) -> Verdict {
-    let command = Command::ChangeRemoteLogs { node: broker.node(), changes };
+    let command = Command::Remote(RemoteCommand::ChangeRemoteLogs { node: broker.node(), changes });
     let origin = broker_origin("ChangeRemoteLogs");
     let index = match Box::pin(broker.controller().link.submit(&command, &origin, COMMAND_TIMEOUT)).await {
         Ok((_, index)) => index,

@@ -1,7 +1,7 @@
 //! Converts the commands of tiered storage to and from protobuf.
 
 use crate::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex};
-use crate::controller::{Command, RemoteAction, RemoteLogChange};
+use crate::controller::{RemoteAction, RemoteCommand, RemoteLogChange};
 use crate::grpc::controller as proto;
 use crate::grpc::metadata::{Empty, RemoteTopics};
 use crate::metadata::codec::MalformedRecord;
@@ -13,40 +13,41 @@ use crate::metadata::remote_codec::{
 use proto::remote_command::Action;
 use proto::remote_log_change::Step;
 
-/// Returns `None` for a command that does not concern tiered storage.
-pub(super) fn encode_command(command: &Command) -> Option<proto::RemoteCommand> {
+pub(super) fn encode_command(command: &RemoteCommand) -> proto::RemoteCommand {
     let action = match command {
-        Command::ChangeRemoteLogs { node, changes } => {
+        RemoteCommand::ChangeRemoteLogs { node, changes } => {
             let changes = changes.iter().map(encode_change).collect();
             Action::ChangeLogs(proto::ChangeRemoteLogs { node_id: node.0, changes })
         }
-        Command::CreateRemoteStore { node, directory, token } => {
+        RemoteCommand::CreateRemoteStore { node, directory, token } => {
             let directory = directory.clone();
             Action::CreateStore(proto::CreateRemoteStore { node_id: node.0, directory, token: *token })
         }
-        Command::RenewRemoteClaim { node, previous, token } => {
+        RemoteCommand::RenewRemoteClaim { node, previous, token } => {
             let previous = Some(encode_claim(*previous));
             Action::RenewClaim(proto::RenewRemoteClaim { node_id: node.0, previous, token: *token })
         }
-        Command::ReportRemoteClaim { claim, ownership, newest } => {
+        RemoteCommand::ReportRemoteClaim { claim, ownership, newest } => {
             let claim = Some(encode_claim(*claim));
             let ownership = encode_ownership(*ownership);
             Action::ReportClaim(proto::ReportRemoteClaim { claim, ownership, newest: *newest })
         }
-        Command::ReportRemoteReader { node, claim, is_reader } => {
+        RemoteCommand::ReportRemoteReader { node, claim, is_reader } => {
             let claim = Some(encode_claim(*claim));
             Action::ReportReader(proto::ReportRemoteReader { node_id: node.0, claim, is_reader: *is_reader })
         }
-        Command::ForgetRemoteTopics { topics } => {
+        RemoteCommand::ForgetRemoteTopics { topics } => {
             Action::ForgetTopics(RemoteTopics { topic_ids: encode_topic_ids(topics) })
         }
-        Command::TakeRemoteStore { node, number, token, has_takeover } => Action::TakeStore(proto::TakeRemoteStore {
-            node_id: node.0,
-            number: *number,
-            token: *token,
-            has_takeover: *has_takeover,
-        }),
-        Command::RestoreRemoteTopic { name, id, configs, partitions } => {
+        RemoteCommand::TakeRemoteStore { node, number, token, has_takeover } => {
+            Action::TakeStore(proto::TakeRemoteStore {
+                node_id: node.0,
+                number: *number,
+                token: *token,
+                has_takeover: *has_takeover,
+            })
+        }
+        RemoteCommand::RestoreRemoteTopic { name, id, configs, partitions } => {
             let partitions = partitions.iter().map(|log| proto::RestoredPartition { log: log.map(encode_log) });
             Action::RestoreTopic(proto::RestoreRemoteTopic {
                 name: name.clone(),
@@ -55,42 +56,41 @@ pub(super) fn encode_command(command: &Command) -> Option<proto::RemoteCommand> 
                 partitions: partitions.collect(),
             })
         }
-        Command::SkipSchemaIds { token } => Action::SkipSchemaIds(*token),
-        _ => return None,
+        RemoteCommand::SkipSchemaIds { token } => Action::SkipSchemaIds(*token),
     };
-    Some(proto::RemoteCommand { action: Some(action) })
+    proto::RemoteCommand { action: Some(action) }
 }
 
-pub(super) fn decode_command(command: proto::RemoteCommand) -> Result<Command, MalformedRecord> {
+pub(super) fn decode_command(command: proto::RemoteCommand) -> Result<RemoteCommand, MalformedRecord> {
     Ok(match command.action.ok_or(MalformedRecord::UnknownKind)? {
         Action::ChangeLogs(it) => {
             let changes = it.changes.into_iter().map(decode_change).collect::<Result<_, _>>()?;
-            Command::ChangeRemoteLogs { node: NodeId(it.node_id), changes }
+            RemoteCommand::ChangeRemoteLogs { node: NodeId(it.node_id), changes }
         }
         Action::CreateStore(it) => {
-            Command::CreateRemoteStore { node: NodeId(it.node_id), directory: it.directory, token: it.token }
+            RemoteCommand::CreateRemoteStore { node: NodeId(it.node_id), directory: it.directory, token: it.token }
         }
         Action::RenewClaim(it) => {
             let previous = decode_claim(it.previous.ok_or(MalformedRecord::Missing("previous"))?);
-            Command::RenewRemoteClaim { node: NodeId(it.node_id), previous, token: it.token }
+            RemoteCommand::RenewRemoteClaim { node: NodeId(it.node_id), previous, token: it.token }
         }
         Action::ReportClaim(it) => {
             let claim = decode_claim(it.claim.ok_or(MalformedRecord::Missing("claim"))?);
-            Command::ReportRemoteClaim { claim, ownership: decode_ownership(it.ownership)?, newest: it.newest }
+            RemoteCommand::ReportRemoteClaim { claim, ownership: decode_ownership(it.ownership)?, newest: it.newest }
         }
         Action::ReportReader(it) => {
             let claim = decode_claim(it.claim.ok_or(MalformedRecord::Missing("claim"))?);
-            Command::ReportRemoteReader { node: NodeId(it.node_id), claim, is_reader: it.is_reader }
+            RemoteCommand::ReportRemoteReader { node: NodeId(it.node_id), claim, is_reader: it.is_reader }
         }
-        Action::ForgetTopics(it) => Command::ForgetRemoteTopics { topics: decode_topic_ids(&it.topic_ids)? },
-        Action::TakeStore(it) => Command::TakeRemoteStore {
+        Action::ForgetTopics(it) => RemoteCommand::ForgetRemoteTopics { topics: decode_topic_ids(&it.topic_ids)? },
+        Action::TakeStore(it) => RemoteCommand::TakeRemoteStore {
             node: NodeId(it.node_id),
             number: it.number,
             token: it.token,
             has_takeover: it.has_takeover,
         },
-        Action::SkipSchemaIds(token) => Command::SkipSchemaIds { token },
-        Action::RestoreTopic(it) => Command::RestoreRemoteTopic {
+        Action::SkipSchemaIds(token) => RemoteCommand::SkipSchemaIds { token },
+        Action::RestoreTopic(it) => RemoteCommand::RestoreRemoteTopic {
             id: decode_topic_id(&it.topic_id)?,
             name: it.name,
             configs: it.configs,

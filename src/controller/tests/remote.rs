@@ -12,7 +12,7 @@ use crate::base::ids::{
 use crate::controller::codec::{decode_command, encode_command};
 use crate::controller::{
     AdoptStrays, AlterConfigs, Command, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, DeleteTopics,
-    NewPartitions, NewTopic, RejectionCode, RemoteAction, RemoteLogChange, Reply, TopicNameOrId,
+    NewPartitions, NewTopic, RejectionCode, RemoteAction, RemoteCommand, RemoteLogChange, Reply, TopicNameOrId,
 };
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{Registration, StrayTopic};
@@ -79,8 +79,16 @@ impl Site {
     /// Lets a broker finish the current round and begin the next. Returns whether that claim has proved continuity.
     fn renew(&mut self, node: i32) -> bool {
         let previous = self.store().claim;
-        self.world.run_ok(Command::ReportRemoteClaim { claim: previous, ownership: Ownership::Sole, newest: 0 });
-        self.apply(&Command::RenewRemoteClaim { node: NodeId(node), previous, token: previous.token + 1 });
+        self.world.run_ok(Command::Remote(RemoteCommand::ReportRemoteClaim {
+            claim: previous,
+            ownership: Ownership::Sole,
+            newest: 0,
+        }));
+        self.apply(&Command::Remote(RemoteCommand::RenewRemoteClaim {
+            node: NodeId(node),
+            previous,
+            token: previous.token + 1,
+        }));
         let store = self.store();
         store.inherited_before != Some(store.claim)
     }
@@ -170,7 +178,7 @@ impl Site {
     fn change(&self, topic: TopicId, action: RemoteAction) -> Command {
         let state = self.state(topic);
         let change = RemoteLogChange { topic, index: FIRST, leader_epoch: state.leader_epoch, action };
-        Command::ChangeRemoteLogs { node: state.leader.unwrap(), changes: vec![change] }
+        Command::Remote(RemoteCommand::ChangeRemoteLogs { node: state.leader.unwrap(), changes: vec![change] })
     }
 
     fn upload(&self, topic: TopicId, end: i64) -> Command {
@@ -209,7 +217,7 @@ fn place(boot: &str, device: u64, inode: u64) -> Option<DirectoryPlace> {
 }
 
 fn create_store(node: i32, directory: &str) -> Command {
-    Command::CreateRemoteStore { node: NodeId(node), directory: directory.to_owned(), token: 7 }
+    Command::Remote(RemoteCommand::CreateRemoteStore { node: NodeId(node), directory: directory.to_owned(), token: 7 })
 }
 
 /// Gives every field another value, so that a codec cannot mix them up unnoticed.
@@ -228,7 +236,12 @@ fn segments(end: i64) -> RemoteSegments {
 
 fn restore_from_backup(name: &str, id: TopicId, log: RemoteLog) -> Command {
     let configs = to_owned(&[ENABLE]).into_iter().collect();
-    Command::RestoreRemoteTopic { name: name.to_owned(), id, configs, partitions: vec![Some(log), None] }
+    Command::Remote(RemoteCommand::RestoreRemoteTopic {
+        name: name.to_owned(),
+        id,
+        configs,
+        partitions: vec![Some(log), None],
+    })
 }
 
 #[test]
@@ -238,21 +251,27 @@ fn only_the_current_leader_changes_a_remote_log() {
     assert_eq!(site.log(orders).unwrap().segments, Some(segments(50)));
 
     let late = site.upload(orders, 60);
-    let Command::ChangeRemoteLogs { node: old_leader, changes } = late.clone() else { unreachable!() };
+    let Command::Remote(RemoteCommand::ChangeRemoteLogs { node: old_leader, changes }) = late.clone() else {
+        unreachable!()
+    };
     let successor = NodeId(3 - old_leader.0);
-    site.ignore(&Command::ChangeRemoteLogs { node: successor, changes: changes.clone() });
+    site.ignore(&Command::Remote(RemoteCommand::ChangeRemoteLogs { node: successor, changes: changes.clone() }));
     site.world.fence(old_leader.0);
     site.ignore(&late);
-    site.ignore(&Command::ChangeRemoteLogs { node: successor, changes });
+    site.ignore(&Command::Remote(RemoteCommand::ChangeRemoteLogs { node: successor, changes }));
 
     // Of two attempts on one version, the first wins. A change that is ignored does not affect the others.
-    let Command::ChangeRemoteLogs { mut changes, .. } = site.upload(orders, 70) else { unreachable!() };
+    let Command::Remote(RemoteCommand::ChangeRemoteLogs { mut changes, .. }) = site.upload(orders, 70) else {
+        unreachable!()
+    };
     let winner = changes[0];
-    let Command::ChangeRemoteLogs { changes: loser, .. } = site.upload(orders, 80) else { unreachable!() };
+    let Command::Remote(RemoteCommand::ChangeRemoteLogs { changes: loser, .. }) = site.upload(orders, 80) else {
+        unreachable!()
+    };
     changes.extend(loser);
     changes.push(RemoteLogChange { index: PartitionIndex(9), ..winner });
     changes.push(RemoteLogChange { action: RemoteAction::AdvanceStart(Offset(20)), ..winner });
-    site.apply(&Command::ChangeRemoteLogs { node: successor, changes });
+    site.apply(&Command::Remote(RemoteCommand::ChangeRemoteLogs { node: successor, changes }));
     assert_eq!(site.log(orders).map(|log| (log.start, log.end())), Some((Offset(20), Offset(70))));
 }
 
@@ -266,8 +285,9 @@ fn claims_and_readers_ignore_late_and_repeated_commands() {
     }
 
     let first = site.store().claim;
-    let renew = |node| Command::RenewRemoteClaim { node: NodeId(node), previous: first, token: 8 };
-    let report = |claim, ownership| Command::ReportRemoteClaim { claim, ownership, newest: 5 };
+    let renew =
+        |node| Command::Remote(RemoteCommand::RenewRemoteClaim { node: NodeId(node), previous: first, token: 8 });
+    let report = |claim, ownership| Command::Remote(RemoteCommand::ReportRemoteClaim { claim, ownership, newest: 5 });
     site.ignore(&renew(2));
     site.apply(&report(first, Ownership::Sole));
     site.ignore(&renew(3));
@@ -278,7 +298,9 @@ fn claims_and_readers_ignore_late_and_repeated_commands() {
     assert_eq!((site.store().keeper, site.store().verified_index), (NodeId(2), first.index));
 
     // A broker without the URL is no reader, and neither is a new process or a removed node.
-    let reader = |node| Command::ReportRemoteReader { node: NodeId(node), claim: second, is_reader: true };
+    let reader = |node| {
+        Command::Remote(RemoteCommand::ReportRemoteReader { node: NodeId(node), claim: second, is_reader: true })
+    };
     site.ignore(&reader(3));
     site.apply(&reader(1));
     site.apply(&reader(2));
@@ -288,7 +310,9 @@ fn claims_and_readers_ignore_late_and_repeated_commands() {
     site.world.run_ok(Command::Remove { node: NodeId(2), must_be_empty: false });
     assert_eq!(site.store().readers.len(), 0);
 
-    let take = |node, number| Command::TakeRemoteStore { node: NodeId(node), number, token: 9, has_takeover: false };
+    let take = |node, number| {
+        Command::Remote(RemoteCommand::TakeRemoteStore { node: NodeId(node), number, token: 9, has_takeover: false })
+    };
     site.ignore(&take(1, second.number));
     site.ignore(&take(3, 6));
     site.apply(&take(1, 6));
@@ -395,7 +419,12 @@ fn a_clone_keeps_what_it_has_inherited_until_an_operator_claims() {
     // An operator's claim also counts if it comes before the first round after a reboot.
     site.stop_all();
     site.reboot(1, "later");
-    site.apply(&Command::TakeRemoteStore { node: NodeId(1), number: 100, token: 9, has_takeover: true });
+    site.apply(&Command::Remote(RemoteCommand::TakeRemoteStore {
+        node: NodeId(1),
+        number: 100,
+        token: 9,
+        has_takeover: true,
+    }));
     assert_eq!(site.store().taken_over_at, 100, "the directory was not foreign, but a takeover was written");
     assert!(site.renew(1));
     assert_eq!(site.store().inherited_before, None);
@@ -480,10 +509,10 @@ fn a_deleted_topic_keeps_its_objects_until_it_is_purged() {
     site.ignore(&late);
     assert_eq!((site.log(original), site.log(accidental).is_some(), site.purged()), (log, true, vec![]));
 
-    site.ignore(&Command::ForgetRemoteTopics { topics: vec![accidental] });
+    site.ignore(&Command::Remote(RemoteCommand::ForgetRemoteTopics { topics: vec![accidental] }));
     site.apply(&Command::PurgeTopics { topics: vec![accidental] });
     assert_eq!((site.log(original), site.log(accidental), site.purged()), (log, None, vec![accidental]));
-    site.apply(&Command::ForgetRemoteTopics { topics: vec![accidental, accidental, original] });
+    site.apply(&Command::Remote(RemoteCommand::ForgetRemoteTopics { topics: vec![accidental, accidental, original] }));
 
     // A topic that was never tiered costs no request to the store. One without a commit may still have objects.
     site.world.defaults.delete_grace_ms = 0;
@@ -563,7 +592,7 @@ fn remote_records_that_a_leader_has_found_switch_tiering_on_and_do_not_expire() 
     let segments = Some(segments(50));
     let action = RemoteAction::Commit { previous: None, version: site.new_id(), start: Offset(0), segments };
     let changes = vec![RemoteLogChange { topic, index, leader_epoch, action }];
-    site.apply(&Command::ChangeRemoteLogs { node, changes });
+    site.apply(&Command::Remote(RemoteCommand::ChangeRemoteLogs { node, changes }));
     let configs = site.world.image.configs();
     assert!(configs.is_tiering_enabled(topic));
     assert_eq!(configs.value(&ConfigScope::Topic(topic), "retention.ms"), Some("-1"));
@@ -670,14 +699,14 @@ fn a_topic_from_a_backup_continues_above_its_remote_epochs() {
     site.delete(id);
     assert_eq!(site.run(&restore_from_backup("orders", id, log)), Err(RejectionCode::TopicAlreadyExists));
     site.apply(&Command::PurgeTopics { topics: vec![id] });
-    site.apply(&Command::ForgetRemoteTopics { topics: vec![id] });
+    site.apply(&Command::Remote(RemoteCommand::ForgetRemoteTopics { topics: vec![id] }));
     assert_eq!(site.run(&restore_from_backup("orders", id, log)), Err(RejectionCode::TopicAlreadyExists));
 }
 
 #[test]
 fn a_restore_can_order_the_registry_to_skip_ids() {
     let mut site = Site::new();
-    site.apply(&Command::SkipSchemaIds { token: 7 });
+    site.apply(&Command::Remote(RemoteCommand::SkipSchemaIds { token: 7 }));
     assert_eq!(site.world.image.cluster().schema_id_skip, Some(7));
 }
 

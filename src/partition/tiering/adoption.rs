@@ -1,9 +1,11 @@
 //! Finds a segment list in the store that the metadata has lost, for example in a disaster recovery.
 //!
 //! Nothing shows whether such a list was ever committed, and that does not matter. It names only records that were
-//! committed in the partition (T3), and its objects were written before it (T1). The exception is a list
-//! of another copy of the cluster, which is passed over if its records disagree with this cluster's (T6), or if a
-//! takeover rejects it (T8). If two copies have run and nothing shows which one wrote it, the search fails.
+//! committed in the partition (T3), and its objects were written before it (T1).
+//!
+//! The exception is a list of another copy of the cluster. It is passed over if its records disagree with this
+//! cluster's (T6), or if a takeover rejects it (T8). If two copies have run and nothing shows which one wrote it, the
+//! search fails.
 
 use std::sync::Arc;
 
@@ -78,12 +80,7 @@ async fn survey(
     partition: &Arc<Partition>,
 ) -> Result<(Vec<RemoteObject>, Takeovers, LogHistory), RemoteError> {
     let objects = bucket.list_partition((partition.topic, partition.index)).await?;
-
-    // A directory that is not mounted looks like a store without any list (T7).
-    let owner = bucket.read_owner().await?;
-    if !owner.has_marker {
-        return Err(RemoteError::Unavailable("this broker does not see the cluster's marker object".to_owned()));
-    }
+    let owner = bucket.read_mounted_owner().await?;
 
     let replica = Arc::clone(partition);
     let worker = partition.export_worker();

@@ -34,17 +34,21 @@
 //!   offsets. The checkpoint is *reached* when, in every partition, the leader here, while the mirror is still its
 //!   writer, has a last stable offset at or above the end, and a `skipped_to` at or below the start. Only then are the
 //!   offsets stored, and after them the start offsets. A stopped partition, or a matching topic that has yet to be
-//!   created here, therefore holds back all of them. The entry by which this cluster may lose committed records of a
-//!   copy, other than a prefix, also *marks* the mirror with its index. So does one that may add a topic which earlier
-//!   checkpoints have left out. The coordinator clears the mark by that index, once it has stored a checkpoint that it
-//!   began to read with the mark in its image. It confirms its metadata between a reading and the leaders' reports.
+//!   created here, therefore holds back all of them. The coordinator confirms its metadata between a reading and the
+//!   leaders' reports.
+//!
+//!   A metadata entry *marks* the mirror with its index if it may make this cluster lose committed records of a copy,
+//!   other than a prefix, or if it may add a topic that earlier checkpoints have left out. A recovery of the metadata
+//!   marks every mirror that is not promoted. The coordinator clears the mark by that index, once it has stored a
+//!   checkpoint that it began to read with the mark in its image.
 //! - **M7.** Promotion is one metadata entry that sets the phase of all chosen topics to `Promoting`. Each leader then
 //!   stops copying, waits for its log to commit, reports `final_end`, aborts what is still open, waits again, and
 //!   reports `is_promoted`. From then on the partition is an ordinary one. No epoch changes. A disaster recovery may
 //!   have lost an earlier promotion, so a transaction from before it stays open if its producer id is this cluster's.
-//!   The controller refuses any promotion while the mirror is marked, unless the operator accepts the loss. A restore
-//!   that takes a copy out of its mirror always needs that consent. So does a forced promotion while a leader does not
-//!   respond, because only the next election would show a loss. A later loss is like that of any other topic.
+//!
+//!   The controller refuses any promotion while the mirror is marked, unless the operator accepts the loss. Restoring a
+//!   deleted copy that cannot return to its mirror always needs that consent. So does a forced promotion while a leader
+//!   does not respond, because only the next election would show a loss. A later loss is like that of any other topic.
 //! - **M8.** A client's batch is never taken for a duplicate of a copied one, and no copied epoch fences a producer
 //!   or a coordinator. With `is_promoted`, the leader reports `promoted_end`, which lasts as long as the topic. It and
 //!   every later leader drop the producer state from before that end, apart from open transactions. In addition, a

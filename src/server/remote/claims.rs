@@ -25,7 +25,7 @@
 use std::time::Duration;
 
 use crate::base::ids::NodeId;
-use crate::controller::Command;
+use crate::controller::{Command, RemoteCommand};
 use crate::metadata::remote::{Ownership, RemoteStore};
 use crate::remote::{GENERATION_SIZE, OwnerObjects, claim_key, conflict_key, generation};
 
@@ -61,9 +61,10 @@ pub(super) fn next_step(node: NodeId, store: &RemoteStore, owner: &OwnerObjects,
     if store.ownership == Ownership::Foreign && is_verified {
         return leave_notice(store, owner);
     }
-    let renew = Step::submit(Command::RenewRemoteClaim { node, previous: claim, token });
+    let renew = Step::submit(Command::Remote(RemoteCommand::RenewRemoteClaim { node, previous: claim, token }));
     let newest = newest_number(owner);
-    let report = |ownership| Step::submit(Command::ReportRemoteClaim { claim, ownership, newest });
+    let report =
+        |ownership| Step::submit(Command::Remote(RemoteCommand::ReportRemoteClaim { claim, ownership, newest }));
 
     // A cluster that is outbid does not write its claim, which could make the other one give up too.
     if store.is_outbid(&owner.claims) {
@@ -72,7 +73,7 @@ pub(super) fn next_step(node: NodeId, store: &RemoteStore, owner: &OwnerObjects,
 
     let is_reader = sees_directory(store, owner);
     if store.readers.contains(&node) != is_reader {
-        return Step::submit(Command::ReportRemoteReader { node, claim, is_reader });
+        return Step::submit(Command::Remote(RemoteCommand::ReportRemoteReader { node, claim, is_reader }));
     }
 
     // A claim is written only next to the one before it, or by the node that an operator's command reached. Otherwise

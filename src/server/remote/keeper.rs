@@ -21,7 +21,7 @@ use crate::base::ids::{MetadataIndex, TopicId};
 use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::config::key;
-use crate::controller::Command;
+use crate::controller::{Command, RemoteCommand};
 use crate::metadata::Image;
 use crate::metadata::remote::{Ownership, Remote};
 use crate::remote::{Bucket, RemoteAccess};
@@ -294,7 +294,8 @@ impl RemoteService {
                 }
             }
             if !topics.is_empty() {
-                forgotten = submit(broker, &Command::ForgetRemoteTopics { topics }, "ForgetRemoteTopics").await;
+                let command = Command::Remote(RemoteCommand::ForgetRemoteTopics { topics });
+                forgotten = submit(broker, &command, "ForgetRemoteTopics").await;
             }
             if forgotten.is_err() {
                 break;

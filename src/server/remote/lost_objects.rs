@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::round::find_access;
 use super::sweep::MAX_DIRECTORIES;
 use crate::base::error::HintedError;
 use crate::base::ids::{ClusterId, TopicId};
@@ -39,8 +40,7 @@ pub(super) async fn find_lost_directory(
 /// A new cluster has another directory than the one that wrote the logs. Its leaders would find no remote records, and
 /// would take them for deleted.
 pub(crate) async fn check_stray_objects(broker: &Broker, topic: TopicId) -> Result<(), HintedError> {
-    let no_url = || HintedError::new("this node has no object store").with_hint("set dohle.remote.url on every broker");
-    let access = Arc::clone(broker.remote().ok_or_else(no_url)?);
+    let access = Arc::clone(find_access(broker)?);
     let bucket = access.bucket()?;
     let search = async move { has_objects(&bucket, topic).await };
     let is_found = access.run(search).await.ok_or_else(|| HintedError::new("the node is stopping"))??;
@@ -54,10 +54,6 @@ pub(crate) async fn check_stray_objects(broker: &Broker, topic: TopicId) -> Resu
 
 async fn has_objects(bucket: &Bucket, topic: TopicId) -> Result<bool, RemoteError> {
     let partitions = bucket.list_directories(&topic_prefix(topic), MAX_DIRECTORIES).await?;
-
-    // A directory that is not mounted looks like an empty one (T7).
-    if !bucket.read_owner().await?.has_marker {
-        return Err(RemoteError::Unavailable("this broker does not see the cluster's marker object".to_owned()));
-    }
+    bucket.read_mounted_owner().await?;
     Ok(!partitions.is_empty())
 }

@@ -12,7 +12,7 @@ use super::take_checks::check_take;
 use crate::base::error::HintedError;
 use crate::base::ids::NodeId;
 use crate::broker::Broker;
-use crate::controller::Command;
+use crate::controller::{Command, RemoteCommand};
 use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::remote::{Claim, Ownership, RemoteStore};
@@ -108,7 +108,7 @@ async fn take_steps(
         let token = broker.world().entropy.next_u64();
         match next_step(node, &store, &owner, is_due && !has_renewed, token) {
             Step::Submit(command) => {
-                has_renewed |= matches!(*command, Command::RenewRemoteClaim { .. });
+                has_renewed |= matches!(*command, Command::Remote(RemoteCommand::RenewRemoteClaim { .. }));
                 submit(broker, &command, "KeepRemoteStore").await?;
                 if broker.image().remote().store() == Some(&store) {
                     return Err("this node has not yet received the result of its claim or report".into());
@@ -168,7 +168,8 @@ impl Proposal {
             }
         }
         let directory = lost.unwrap_or_else(|| self.directory.clone());
-        let command = Command::CreateRemoteStore { node: broker.node(), directory, token: self.token };
+        let command =
+            Command::Remote(RemoteCommand::CreateRemoteStore { node: broker.node(), directory, token: self.token });
         submit(broker, &command, "CreateRemoteStore").await
     }
 
@@ -199,13 +200,13 @@ pub async fn validate_take(broker: &Broker, accepts_loss: bool) -> Result<(), Hi
     plan_take(broker, accepts_loss).await.map(drop)
 }
 
-fn open_bucket(broker: &Broker) -> Result<Bucket, HintedError> {
+pub(super) fn find_access(broker: &Broker) -> Result<&Arc<RemoteAccess>, HintedError> {
     let no_url = || HintedError::new("this node has no object store").with_hint("set dohle.remote.url on every broker");
-    Ok(broker.remote().ok_or_else(no_url)?.bucket()?)
+    broker.remote().ok_or_else(no_url)
 }
 
 async fn plan_take(broker: &Broker, accepts_loss: bool) -> Result<PlannedTake, HintedError> {
-    let bucket = open_bucket(broker)?;
+    let bucket = find_access(broker)?.bucket()?;
     let owner = bucket.read_owner().await?;
     let image = broker.image();
     let store = find_store(&image)?;
@@ -232,7 +233,7 @@ pub async fn take_store(broker: &Broker, accepts_loss: bool) -> Result<(), Hinte
     // it loses, the controller knows that the directory was foreign, so the other cluster's backup is not trusted.
     let is_foreign = find_store(&broker.image())?.ownership == Ownership::Foreign;
     if !is_foreign {
-        let bucket = open_bucket(broker)?;
+        let bucket = find_access(broker)?.bucket()?;
         Box::pin(take_steps(broker, &bucket, None, true)).await?;
     }
 
@@ -251,7 +252,7 @@ pub async fn take_store(broker: &Broker, accepts_loss: bool) -> Result<(), Hinte
     if let Some(image) = takeover {
         Box::pin(bucket.write_takeover(number, token, &image)).await?;
     }
-    let command = Command::TakeRemoteStore { node: broker.node(), number, token, has_takeover };
+    let command = Command::Remote(RemoteCommand::TakeRemoteStore { node: broker.node(), number, token, has_takeover });
     submit(broker, &command, "TakeRemoteStore").await?;
     warn!(event = "remote.store_claimed", number, "an operator claimed the directory in the store for this cluster");
     Box::pin(run_round(broker, &bucket, None)).await?.check()?;

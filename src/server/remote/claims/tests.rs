@@ -72,10 +72,18 @@ impl Cluster {
         let index = MetadataIndex(self.history.len() as u64);
         let store = self.store();
         let next = match *command {
-            Command::RenewRemoteClaim { node, previous, token } => store.renewed(node, previous, token, index),
-            Command::ReportRemoteClaim { claim, ownership, newest } => store.reported(claim, ownership, newest),
-            Command::ReportRemoteReader { node, claim, is_reader } => store.with_reader(node, claim, is_reader),
-            Command::TakeRemoteStore { node, number, token, .. } => store.taken(node, number, token, index),
+            Command::Remote(RemoteCommand::RenewRemoteClaim { node, previous, token }) => {
+                store.renewed(node, previous, token, index)
+            }
+            Command::Remote(RemoteCommand::ReportRemoteClaim { claim, ownership, newest }) => {
+                store.reported(claim, ownership, newest)
+            }
+            Command::Remote(RemoteCommand::ReportRemoteReader { node, claim, is_reader }) => {
+                store.with_reader(node, claim, is_reader)
+            }
+            Command::Remote(RemoteCommand::TakeRemoteStore { node, number, token, .. }) => {
+                store.taken(node, number, token, index)
+            }
             _ => unreachable!("unexpected command {command:?}"),
         };
         self.history.extend(next);
@@ -147,12 +155,12 @@ impl Model {
         let directory = self.clusters[cluster].nodes[node].directory;
         self.directories[directory].has_marker = true;
         let number = begin_generation(self.store(cluster), &self.directories[directory].list()).unwrap();
-        let command = Command::TakeRemoteStore {
+        let command = Command::Remote(RemoteCommand::TakeRemoteStore {
             node: NodeId(node as i32),
             number,
             token: self.rng.next_u64(),
             has_takeover: false,
-        };
+        });
         Request { cluster, directory, step: Step::submit(command) }
     }
 

@@ -17,7 +17,7 @@ use crate::client::KafkaCluster;
 use crate::config::internal_topics::SCHEMAS;
 use crate::controller::{
     AlterConfigs, AlterQuotas, Command, ConfigTarget, CreateAcls, CreateTopics, NewTopic, QuotaAlteration, Rejection,
-    RejectionCode, Reply,
+    RejectionCode, RemoteCommand, Reply,
 };
 use crate::coordinator::LogRecord;
 use crate::coordinator::group::{CopyOutcome, GroupCopy};
@@ -190,7 +190,7 @@ impl<'a> Target<'a> {
     /// running have cached such ids. The registry obeys before its next change, and so after the restored schemas.
     pub(super) async fn skip_schema_ids(&self) -> Result<(), HintedError> {
         let token = self.broker.world().entropy.next_u64();
-        match self.submit(&Command::SkipSchemaIds { token }).await? {
+        match self.submit(&Command::Remote(RemoteCommand::SkipSchemaIds { token })).await? {
             Some(rejection) => Err(HintedError::new(format!("cannot skip schema ids: {}", rejection.message))),
             None => Ok(()),
         }

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use crate::base::quote::excerpt;
-use crate::controller::{Command, ConfigOperation, ConfigTarget};
+use crate::controller::{Command, ConfigOperation, ConfigTarget, RemoteCommand};
 use crate::metadata::acls::{Acl, CLUSTER_NAME, ResourceType};
 use crate::security::Principal;
 use crate::server::audit::{
@@ -68,7 +68,9 @@ pub(super) fn list_changes(command: &Command) -> Vec<Change> {
     let on_topic = |name: &str, detail: &str| (resource_name(ResourceType::Topic, name), detail.to_owned());
     let mut changes = Vec::new();
     match command {
-        Command::RestoreRemoteTopic { name, .. } => changes.push(on_topic(name, "create with its records")),
+        Command::Remote(RemoteCommand::RestoreRemoteTopic { name, .. }) => {
+            changes.push(on_topic(name, "create with its records"))
+        }
         Command::CreateTopics(request) => {
             changes.extend(request.topics.iter().map(|topic| on_topic(&topic.name, "create without records")));
         }
@@ -93,7 +95,7 @@ pub(super) fn list_changes(command: &Command) -> Vec<Change> {
                 }
             }
         }
-        Command::SkipSchemaIds { .. } => changes.push(on_cluster("skip schema ids")),
+        Command::Remote(RemoteCommand::SkipSchemaIds { .. }) => changes.push(on_cluster("skip schema ids")),
         _ => {}
     }
     changes

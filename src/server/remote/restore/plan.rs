@@ -6,7 +6,7 @@ use crate::base::error::HintedError;
 use crate::base::ids::{PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
 use crate::config::internal_topics::SCHEMAS;
-use crate::controller::{Command, ConfigAlteration, ConfigOperation, ConfigTarget};
+use crate::controller::{Command, ConfigAlteration, ConfigOperation, ConfigTarget, RemoteCommand};
 use crate::coordinator::LogRecord;
 use crate::metadata::Image;
 use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope};
@@ -99,7 +99,8 @@ pub(super) fn build_restore(
     logs: &BTreeMap<PartitionKey, RemoteLog>,
 ) -> Command {
     let partitions = (0..topic.partitions).map(|index| logs.get(&(id, PartitionIndex(index as i32))).copied());
-    Command::RestoreRemoteTopic { name: topic.name.clone(), id, configs, partitions: partitions.collect() }
+    let name = topic.name.clone();
+    Command::Remote(RemoteCommand::RestoreRemoteTopic { name, id, configs, partitions: partitions.collect() })
 }
 
 /// Returns a topic's own settings, and those that it needs here to keep the records that it kept at the source.
