@@ -67,8 +67,8 @@ fn find_conflict(store: &RemoteStore) -> Option<Finding> {
             Id::RemoteStoreForeign,
             "Another copy of this cluster may own its directory in the remote store. Nothing is uploaded, so the \
              disks fill up, and another cluster may delete the remote records.",
-            "if this cluster is a copy, stop it. If no other cluster uses the directory, run \
-             `dohle remote claim`, and then `dohle remote check`. See docs/tiered-storage.md",
+            "if you still need another copy of this cluster, stop this one. Otherwise, as after a move or a recovery, \
+             run `dohle remote claim`, and then `dohle remote check`. See docs/tiered-storage.md",
         ),
     };
     let finding = Finding::new(id, Resource::Cluster, sentence.to_owned());

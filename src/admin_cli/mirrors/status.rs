@@ -228,7 +228,8 @@ fn format_status(view: &StatusView) -> String {
         let late = status
             .late_check_age_ms
             .map(|age_ms| format!("{}, checked {} ago", count_of(status.late_records, "record"), format_age(age_ms)));
-        info.push(["late writes".into(), late.unwrap_or_else(|| "not checked yet".to_owned())]);
+        let unchecked = if status.is_paused { "not checked until `dohle mirror resume`" } else { "not checked yet" };
+        info.push(["late writes".into(), late.unwrap_or_else(|| unchecked.to_owned())]);
     }
 
     let mut sections = vec![info.render()];

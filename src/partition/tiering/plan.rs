@@ -109,7 +109,7 @@ pub(in crate::partition) enum Obstacle {
     CopyDisabled,
     #[error("the leader lacks dohle.remote.url, or the cluster has not created its directory in the store yet")]
     NoStore,
-    #[error("another cluster has claimed this cluster's directory in the store; run `dohle remote status`")]
+    #[error("another copy of this cluster may own the directory in the store; run `dohle status`")]
     ForeignStore,
     #[error(
         "the offsets from {from} to {to} are neither in the store nor on the leader; start any replica that is down, \

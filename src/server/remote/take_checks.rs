@@ -46,7 +46,8 @@ pub(super) async fn check_take(
         return Ok(());
     }
     if let Some(partition) = Box::pin(find_missing_list(bucket, image)).await? {
-        let error = HintedError::new(format!("the store lacks the remote records of {partition}"));
+        let message = format!("the store lacks the remote records of {partition}, or has replaced their segment list");
+        let error = HintedError::new(message);
         let escape = "if the objects are lost for good, delete the topic or switch its tiering off";
         let hints = if is_right_directory { [RECOVERY_HINT, LOSS_HINT] } else { [URL_HINT, escape] };
         return Err(error.with_hint(hints[0]).with_hint(hints[1]));

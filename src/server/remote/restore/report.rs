@@ -162,8 +162,8 @@ fn describe_deleted(catalog: &Catalog, offsets: &Offsets, ranges: &Ranges) -> Op
         }
     }
     Some(format!(
-        "some records were deleted after the offsets were read, and no group writes them again unless you run \
-         `dohle group reset`: {}",
+        "some records were deleted after the offsets were read. If they were the output of a group, it writes them \
+         again only after `dohle group reset`: {}",
         list_first(&deleted)?
     ))
 }
