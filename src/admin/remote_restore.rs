@@ -9,13 +9,14 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
 use super::handle::NodeHandle;
+use super::remote::to_store_status;
 use super::topics::origin;
 use crate::base::error::HintedError;
 use crate::base::executor::BoxFuture;
 use crate::base::object_store::StoreUrl;
+use crate::grpc::ResponseStream;
 use crate::grpc::admin::cluster_restore_server::ClusterRestore;
 use crate::grpc::admin::{RestoreClusterReply, RestoreClusterRequest, RestoreProgress, RestoreReport};
-use crate::grpc::{ResponseStream, join_hints};
 use crate::server::http_auth::Caller;
 use crate::server::remote::{RestoreAudit, restore_audited};
 
@@ -66,7 +67,7 @@ impl ClusterRestore for ClusterRestoreService {
             Some(match outcome {
                 Err(_) => (Ok(reply), Some((restore, progress))),
                 Ok(Ok(report)) => (Ok(RestoreClusterReply { report: Some(report), ..reply }), None),
-                Ok(Err(error)) => (Err(Status::unknown(join_hints(error.message, error.hints))), None),
+                Ok(Err(error)) => (Err(to_store_status(error)), None),
             })
         });
         Ok(Response::new(Box::pin(replies)))

@@ -28,6 +28,12 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(600);
 const CLAIM_WARNING: &str = "a claim confirms that no other copy of this cluster is needed, whether it runs or is \
     stopped. If this cluster is a clone, its original can lose its remote records";
 
+const FOREIGN_HINT: &str = "hint: nothing is uploaded, because another copy of this cluster may own the directory. If \
+    you still need that copy, stop this cluster. Otherwise, run `dohle remote claim`\n";
+
+const CONTESTED_HINT: &str = "hint: no objects are deleted, because a copy of this cluster has tried to use the \
+    directory. Stop the copy, and then run `dohle remote claim`\n";
+
 #[derive(Subcommand)]
 pub(crate) enum RemoteCommand {
     /// Show the remote store, each broker's access to it, and the sizes and upload lag of the tiered topics
@@ -183,7 +189,11 @@ fn format_status(status: &RemoteStatus) -> String {
             text += &format!("note: node {} has another URL: {}\n", broker.node, printable(url));
         }
     }
-    text
+    match status.ownership.as_deref() {
+        Some("foreign") => text + FOREIGN_HINT,
+        Some("contested") => text + CONTESTED_HINT,
+        _ => text,
+    }
 }
 
 fn format_brokers(status: &RemoteStatus) -> TextTable {
@@ -299,6 +309,14 @@ mod tests {
         assert!(!format_status(&RemoteStatus::default()).contains("inherited"));
         let status = RemoteStatus { keeps_inherited: true, kept_bytes: Some(2_048), ..RemoteStatus::default() };
         assert_has_lines(&format_status(&status), &["inherited kept until `dohle remote claim` (2.0KiB unused)"]);
+    }
+
+    #[test]
+    fn the_status_has_a_hint_unless_the_cluster_is_the_sole_owner() {
+        for (ownership, has_hint) in [("sole", false), ("foreign", true), ("contested", true)] {
+            let status = RemoteStatus { ownership: Some(ownership.to_owned()), ..RemoteStatus::default() };
+            assert_eq!(format_status(&status).contains("\nhint: "), has_hint, "{ownership}");
+        }
     }
 
     #[test]

@@ -146,6 +146,7 @@ pub(super) async fn run(
             let action = if purge { "Permanently erase" } else { "Delete" };
             let shows_size = validate_only || will_prompt(yes);
             let size = if shows_size { usage::fetch_size(admin, &topic).await } else { String::new() };
+            warn_about_copy(&topic, admin, console).await;
             let question = format!("{action} topic {} and all of its records (size {size})?", printable(&topic));
             console.confirm(&question, yes || validate_only)?;
             let request = DeleteTopicRequest { name: topic.clone(), topic_id: None, validate_only };
@@ -167,6 +168,17 @@ pub(super) async fn run(
             }))
         }
     }
+}
+
+/// Warns of what the deletion of a mirror's copy means for a failover. The deletion itself reports any error.
+async fn warn_about_copy(name: &str, admin: &AdminClient, console: &mut Console) {
+    let Ok(topic) = Box::pin(topic_views::fetch_topic(admin, name)).await else { return };
+    let Some(mirror) = topic.summary.and_then(|summary| summary.mirror) else { return };
+    console.eprintln(&format!(
+        "warning: this topic is a copy of mirror {}. After its deletion, a failover is refused without --accept-loss \
+         until the mirror has caught up again",
+        printable(&mirror)
+    ));
 }
 
 pub(super) async fn create(

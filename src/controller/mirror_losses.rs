@@ -129,9 +129,15 @@ pub(super) fn check_promotion(
     } else {
         format!("If the source works, wait for `dohle mirror status {name} --wait`, and try again. ")
     };
+    let mut deleted = image.mirrors().topics_of(mirror.id).filter(|(id, _)| image.restorable().get(*id).is_some());
+    let restoring = if deleted.any(|(_, link)| link.awaits_promotion()) {
+        "A promotion leaves out deleted copies, so first run `dohle topic restore TOPIC` for each that you need. "
+    } else {
+        ""
+    };
     Err(RejectionCode::PolicyViolation.because(format!(
         "mirror {name} was not promoted, because {loss}, and the mirror has not caught up since. Any group offsets \
-         that it has copied may stand for that output, so an application could skip input. {waiting}To promote now, \
-         use `--force --accept-loss`, and then move the groups back with `dohle group reset`."
+         that it has copied may stand for that output, so an application could skip input. {restoring}{waiting}To \
+         promote now, use `--force --accept-loss`, and then move the groups back with `dohle group reset`."
     )))
 }

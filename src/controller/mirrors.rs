@@ -83,6 +83,7 @@ pub(super) fn create(
         is_paused,
         is_promoted: false,
         is_recovered: false,
+        is_unchecked: false,
         revision: 0,
     };
     store(draft, mirror);
@@ -118,13 +119,16 @@ pub(super) fn pause(draft: &mut Draft<'_>, id: MirrorId) -> Result<(), Rejection
 pub(super) fn pause_all(draft: &mut Draft<'_>) {
     let mirrors = draft.image().mirrors().clone();
     for mirror in mirrors.iter().filter(|mirror| !mirror.is_promoted) {
-        store(draft, Mirror { is_paused: true, ..mirror.clone() });
+        store(draft, Mirror { is_paused: true, is_unchecked: true, ..mirror.clone() });
     }
 }
 
 pub(super) fn resume(draft: &mut Draft<'_>, id: MirrorId) -> Result<(), Rejection> {
     let mirror = find(draft.image(), id)?;
-    check_not_recovered(&mirror)?;
+    // A promoted mirror copies nothing. It only looks for late writes.
+    if !mirror.is_promoted {
+        check_not_recovered(&mirror)?;
+    }
     if mirror.spec.client.0.is_none() {
         return Err(RejectionCode::PolicyViolation.because(format!(
             "mirror {0} was restored from a backup, which has no credentials for the source: first run `dohle mirror \
@@ -148,7 +152,7 @@ pub(super) fn resume(draft: &mut Draft<'_>, id: MirrorId) -> Result<(), Rejectio
 
     // A promotion that was checked before a stop must fail, even if that stop is no longer recorded.
     if mirror.is_paused || !draft.image().mirrors().is_same(&mirrors) {
-        record_revision(draft, Mirror { is_paused: false, ..mirror });
+        record_revision(draft, Mirror { is_paused: false, is_unchecked: false, ..mirror });
     }
     Ok(())
 }
@@ -249,7 +253,10 @@ pub(super) fn promote(
             let reason = format!("mirror {} has just gained the topic {}: try again", mirror.name, topic.name);
             return Err(RejectionCode::PolicyViolation.because(reason));
         }
-        store(draft, Mirror { is_promoted: true, ..mirror });
+
+        // A pause would now only hide late writes. It stays if no operator has approved the contact with the source.
+        let is_paused = mirror.is_paused && (mirror.is_recovered || mirror.is_unchecked);
+        store(draft, Mirror { is_paused, is_promoted: true, ..mirror });
     }
     if schema_registry::needs_id_skip(&image, topics, checked_revision.is_some(), is_whole) {
         schema_registry::skip_ids(draft);

@@ -208,7 +208,7 @@ fn mirror_digest(mirror: &Mirror) -> Digest {
     digest = digest.word(spec.copies_acls.into()).word(spec.max_bytes_per_second.map_or(0, u64::from));
     digest
         .pair(mirror.is_paused.into(), mirror.is_promoted.into())
-        .word(mirror.is_recovered.into())
+        .pair(mirror.is_unchecked.into(), mirror.is_recovered.into())
         .word(mirror.revision)
 }
 

@@ -70,6 +70,8 @@ pub struct Mirror {
     pub is_promoted: bool,
     /// Whether a disaster recovery has paused the mirror. The lost metadata may have promoted it.
     pub is_recovered: bool,
+    /// Whether securing the cluster has caused the current pause. Anyone could have set the source before that.
+    pub is_unchecked: bool,
     /// Rises with each change of the fields above, and whenever stops are cleared. A command that rests on an earlier
     /// reading of the mirror names the revision that it has read.
     pub revision: u64,
@@ -585,6 +587,7 @@ impl Mirror {
             is_paused: false,
             is_promoted: false,
             is_recovered: false,
+            is_unchecked: false,
             revision: 0,
         }
     }

@@ -13,6 +13,7 @@ use tonic::{Request, Response, Status};
 
 use super::findings::Surveyor;
 use super::handle::NodeHandle;
+use crate::base::error::HintedError;
 use crate::base::quote::excerpt;
 use crate::grpc::admin::remote_storage_server::RemoteStorage;
 use crate::grpc::admin::{
@@ -26,6 +27,12 @@ use crate::server::remote::{take_store, validate_take};
 
 /// Requests for the status that an admin port serves at once. Each holds the figures of every tiered partition.
 const MAX_STATUS_READERS: usize = 16;
+
+/// Converts the error of a claim or a restore. Unless it was refused as unsafe, the outcome is unknown.
+pub(super) fn to_store_status(error: HintedError) -> Status {
+    let message = join_hints(error.message, error.hints);
+    if error.is_unsafe { Status::failed_precondition(message) } else { Status::unknown(message) }
+}
 
 pub(super) struct RemoteStorageService {
     node: NodeHandle,
@@ -101,7 +108,7 @@ impl RemoteStorage for RemoteStorageService {
         let claimed = access.run(claim).await.ok_or_else(|| node_unavailable("this node is stopping"))?;
 
         // A claim that fails in a later step has already changed the metadata, so its outcome is unknown.
-        claimed.map_err(|error| Status::unknown(join_hints(error.message, error.hints)))?;
+        claimed.map_err(to_store_status)?;
         let previous_ownership = store.ownership.name().to_owned();
         Ok(Response::new(ClaimedRemote { directory: store.directory.to_string(), previous_ownership }))
     }

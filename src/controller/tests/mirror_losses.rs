@@ -4,13 +4,16 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::mirrors::{Site, restore, source, spec};
+use super::security::credential;
 use super::world::{registration, text_id};
 use crate::base::ids::{
     IncarnationId, LeaderEpoch, LogEnd, LogState, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId,
 };
-use crate::controller::{AdoptStrays, Command, RejectionCode, is_promoted_by_restore};
+use crate::controller::{AdoptStrays, Command, RejectionCode, SetSecurityStage, is_promoted_by_restore};
 use crate::metadata::mirrors::{LocalLoss, MirrorPhase, MirrorSpec, NameFilter};
 use crate::metadata::nodes::{LogReport, Registration, StrayTopic};
+use crate::metadata::security::SecurityStage;
+use crate::metadata::users::ScramMechanism;
 
 const FIRST: PartitionIndex = PartitionIndex(0);
 const END: LogEnd = LogEnd { epoch: LeaderEpoch(0), offset: Offset(7) };
@@ -252,4 +255,32 @@ fn a_restore_that_was_checked_before_its_mirror_was_deleted_is_refused() {
     site.repeat(&Command::DeleteMirror { mirror: site.mirror, delete_topics: false });
     assert_eq!(site.run(&checked), Err(RejectionCode::PolicyViolation));
     site.repeat(&restore(site.orders, None, None));
+}
+
+#[test]
+fn only_the_promotion_of_the_whole_mirror_ends_an_operators_pause() {
+    let mut site = Site::new();
+    site.repeat(&Command::PauseMirror { mirror: site.mirror });
+    site.repeat(&site.accept(&[site.orders], false));
+    assert!(site.world.image.mirrors().get(site.mirror).unwrap().is_paused, "other topics should stay paused");
+    site.repeat(&site.accept(&[site.orders], true));
+    assert!(!site.world.image.mirrors().get(site.mirror).unwrap().is_paused, "late writes should be looked for");
+}
+
+#[test]
+fn a_promoted_mirror_that_was_recovered_or_is_unchecked_waits_to_be_resumed() {
+    for is_recovered in [true, false] {
+        let mut site = Site::new();
+        if is_recovered {
+            site.world.recover(&[]);
+        } else {
+            let admin_credentials = vec![(ScramMechanism::Sha256, credential(ScramMechanism::Sha256, "secret", 4096))];
+            let request = SetSecurityStage { stage: SecurityStage::Audit, admin_credentials };
+            site.world.run_ok(Command::SetSecurityStage(request));
+        }
+        site.repeat(&site.accept(&[site.orders], true));
+        assert!(site.world.image.mirrors().get(site.mirror).unwrap().is_paused, "recovered: {is_recovered}");
+        site.repeat(&Command::ResumeMirror { mirror: site.mirror });
+        assert!(!site.world.image.mirrors().get(site.mirror).unwrap().is_paused, "recovered: {is_recovered}");
+    }
 }

@@ -81,6 +81,7 @@ impl Fixture {
             is_paused: false,
             is_promoted: false,
             is_recovered: false,
+            is_unchecked: false,
             revision: 0,
         };
         let position = MirrorPosition {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::base::error::HintedError;
-use crate::base::ids::{Offset, PartitionIndex, TopicId};
+use crate::base::ids::{MirrorId, Offset, PartitionIndex, TopicId};
 use crate::client::KafkaCluster;
 use crate::controller::SourceTopic;
 use crate::grpc::peer::LateWrite;
@@ -40,11 +40,18 @@ pub(super) async fn find_late_writes(
     let names: BTreeSet<&str> = listed.iter().map(|topic| topic.name.as_str()).chain(known.iter().copied()).collect();
     let names: Vec<Text> = names.into_iter().map(Text::from).collect();
     let ends = Box::pin(read_ends(source, &names)).await?;
-    Ok(Some(compare_ends(&promoted, &listed, &ends)))
+    Ok(Some(compare_ends(&promoted, &list_restored(image), &listed, &ends)))
+}
+
+/// Returns the links of the existing copies that left their mirror when they were restored.
+fn list_restored(image: &Image) -> Vec<&MirroredTopic> {
+    let links = image.mirrors().topics_of(MirrorId::default());
+    links.filter(|(topic, _)| image.topics().get(*topic).is_some()).map(|(_, link)| link).collect()
 }
 
 fn compare_ends(
     promoted: &[&MirroredTopic],
+    restored: &[&MirroredTopic],
     listed: &[SourceTopic],
     ends: &BTreeMap<(TopicId, PartitionIndex), Offset>,
 ) -> Vec<LateWrite> {
@@ -54,8 +61,11 @@ fn compare_ends(
     for (&(source_id, index), &source_end) in ends {
         let (name, phase, final_end) = match (links.get(&source_id), names.get(&source_id)) {
             (Some(link), _) => (&*link.source_name, link.phase, link.progress(index).final_end),
-            // The topic is new or was created again, so none of its records were copied.
-            (None, Some(name)) => (*name, MirrorPhase::Promoted, None),
+            // Only a restored copy can have records of this topic. Without one, all of them are late.
+            (None, Some(name)) => {
+                let copies = restored.iter().filter(|link| link.source_id == source_id);
+                (*name, MirrorPhase::Promoted, copies.filter_map(|link| link.progress(index).final_end).max())
+            }
             (None, None) => continue,
         };
         if let Some(final_end) = find_exceeded_end(phase, final_end, source_end) {
@@ -84,7 +94,7 @@ mod tests {
         let listed = [SourceTopic { name: "new".to_owned(), id, partition_count: 2, configs: BTreeMap::new() }];
         let ends = BTreeMap::from([((id, PartitionIndex(0)), Offset(0)), ((id, PartitionIndex(1)), Offset(3))]);
         let expected = LateWrite { topic: "new".to_owned(), partition: 1, final_end: 0, source_end: 3 };
-        assert_eq!(compare_ends(&[], &listed, &ends), [expected]);
+        assert_eq!(compare_ends(&[], &[], &listed, &ends), [expected]);
     }
 
     #[test]

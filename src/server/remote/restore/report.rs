@@ -54,7 +54,7 @@ pub(super) fn check_gaps(
     let Some(list) = list_first(&gaps).filter(|_| !accepts_loss) else { return Ok(()) };
     let message =
         format!("groups would skip deleted input that cannot be restored, and whose output may be lost: {list}");
-    Err(HintedError::new(message)
+    Err(HintedError::refused(message)
         .with_hint("to continue without that input, add --accept-loss; with --dry-run, that shows the whole report"))
 }
 

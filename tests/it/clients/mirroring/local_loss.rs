@@ -29,7 +29,11 @@ fn a_forced_promotion_is_refused_until_a_deleted_copy_has_caught_up_again() {
     assert_eq!(read_commit(&target, GROUP, ORDERS, 0), 1);
 
     link.cut();
-    run(&target, &format!("topic delete {INVOICES} --yes")).ok();
+    for option in ["--dry-run", "--yes"] {
+        let deletion = run(&target, &format!("topic delete {INVOICES} {option}"));
+        assert!(deletion.code == Some(0) && deletion.err.contains("a failover is refused"), "{deletion:?}");
+    }
+    run_mirror(&target, "promote", "--force --dry-run").assert_fails(REFUSED, "dohle topic restore");
     for options in ["--force --dry-run", "--force --yes", "orders --force --yes"] {
         run_mirror(&target, "promote", options).assert_fails(REFUSED, "lost copied records of topic invoices");
     }
@@ -80,4 +84,26 @@ fn a_forced_promotion_waits_for_the_leaders_and_needs_no_consent_after_all_nodes
     target.launch(2);
     target.wait_all_ready();
     promote_with(&target, 2, "--force --yes");
+}
+
+#[test]
+fn a_mirror_that_was_paused_reports_only_the_records_that_a_restored_copy_lacks() {
+    let source = Cluster::start(1, &SETTINGS);
+    let target = Cluster::start(1, &SETTINGS);
+    for topic in [ORDERS, INVOICES] {
+        create_topic(&source.client(), topic, (1, 1), &[]);
+        append(&source, topic, "first");
+    }
+    let link = Link::start(source.kafka(1));
+    run_mirror(&target, "create", &format!("--from {}", link.address())).ok();
+    wait_until_caught_up(&target);
+
+    run_mirror(&target, "pause", "").ok();
+    run(&target, &format!("topic delete {INVOICES} --yes")).ok();
+    run_mirror(&target, "promote", "--force --accept-loss --yes").ok();
+    append(&source, INVOICES, "late");
+    wait_for_status(&target, 1, "all records of the deleted copy are late", |status| status["late_records"] == 2);
+
+    run(&target, &format!("topic restore {INVOICES} --accept-loss")).ok();
+    wait_for_status(&target, 1, "only the record that was not copied is late", |status| status["late_records"] == 1);
 }

@@ -41,7 +41,7 @@ fn assert_refused(cluster: &Cluster, reason: &str) {
     for command in ["remote claim --dry-run", "remote claim --yes"] {
         let is_decided = |(code, output): &(Option<i32>, String)| *code == Some(0) || output.contains(reason);
         let (code, output) = poll_until("the claim is decided", || dohle(cluster, 1, command), is_decided);
-        assert!(code != Some(0) && output.contains("add --accept-loss"), "{command}: {output}");
+        assert!(code == Some(5) && output.contains("add --accept-loss"), "{command}: {output}");
     }
     let read_ownership = || json_at(cluster.admin(1), "remote status")["ownership"].clone();
     assert_eq!(poll_until("the status is shown", read_ownership, |ownership| ownership.is_string()), "foreign");

@@ -169,7 +169,7 @@ fn a_restore_refuses_to_skip_input_that_was_never_uploaded() {
     source.kill(1);
 
     let refused = poll_until("the restore names it", || attempt("--yes"), |outcome| outcome.err.contains(&rejection));
-    assert!(refused.code != Some(0) && refused.err.contains("--accept-loss"), "{refused:?}");
+    assert!(refused.code == Some(5) && refused.err.contains("--accept-loss"), "{refused:?}");
     assert!(target_store.list_with("log").is_empty(), "a refused restore should copy nothing");
 
     for options in ["--dry-run --accept-loss", "--yes --accept-loss"] {
