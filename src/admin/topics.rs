@@ -135,6 +135,8 @@ impl Topics for TopicsService {
         let delete = DeleteTopics { topics: vec![topic] };
         let reply = self.node.submit_or_validate(Command::DeleteTopics(delete), &origin, validate_only).await?;
         let mut deleted = to_deleted_topic(reply)?;
+        let link = image.topics().named(&deleted.name).and_then(|topic| image.mirrors().unpromoted(topic.id));
+        deleted.mirror = link.and_then(|link| image.mirrors().get(link.mirror)).map(|mirror| mirror.name.to_string());
         let image = self.node.image()?;
         let kept = deleted.topic_id.parse::<TopicId>().ok().and_then(|id| image.restorable().get(id));
         deleted.restorable_until_ms = kept.map(|it| it.deletion.expires_at.0);
@@ -248,7 +250,7 @@ pub(super) fn to_deleted_topic(reply: Reply) -> Result<DeletedTopic, Status> {
     })?;
     let name = topic.name.unwrap_or_default();
     let topic_id = topic.id.unwrap_or_default().to_string();
-    Ok(DeletedTopic { name, topic_id, restorable_until_ms: None })
+    Ok(DeletedTopic { name, topic_id, restorable_until_ms: None, mirror: None })
 }
 
 /// Fails with the first rejection in the reply to a change of ACLs, users or quotas.

@@ -125,7 +125,6 @@ pub(super) async fn run(
     output: Output,
     console: &mut Console,
 ) -> Result<String, CliError> {
-    let mut client = new_client(admin);
     match command {
         TopicCommand::Create(args) => create(args, admin, output, console).await,
         TopicCommand::List(args) => topic_views::list(args, admin, output, console).await,
@@ -146,14 +145,17 @@ pub(super) async fn run(
             let action = if purge { "Permanently erase" } else { "Delete" };
             let shows_size = validate_only || will_prompt(yes);
             let size = if shows_size { usage::fetch_size(admin, &topic).await } else { String::new() };
-            warn_about_copy(&topic, admin, console).await;
+            let asks = !validate_only && will_prompt(yes);
+            if asks {
+                let preview = Box::pin(request_deletion(&topic, purge, true, admin)).await?;
+                warn_about_copy(&preview, console);
+            }
             let question = format!("{action} topic {} and all of its records (size {size})?", printable(&topic));
             console.confirm(&question, yes || validate_only)?;
-            let request = DeleteTopicRequest { name: topic.clone(), topic_id: None, validate_only };
-            let mut deleted = match admin.call(client.delete(request)).await {
-                Err(error) if purge => return Err(deleted_topics::suggest_purge(error, &topic, admin).await),
-                result => result?,
-            };
+            let mut deleted = Box::pin(request_deletion(&topic, purge, validate_only, admin)).await?;
+            if !asks {
+                warn_about_copy(&deleted, console);
+            }
             if purge && !validate_only {
                 deleted_topics::purge_deleted(&deleted, admin).await?;
             }
@@ -170,14 +172,27 @@ pub(super) async fn run(
     }
 }
 
-/// Warns of what the deletion of a mirror's copy means for a failover. The deletion itself reports any error.
-async fn warn_about_copy(name: &str, admin: &AdminClient, console: &mut Console) {
-    let Ok(topic) = Box::pin(topic_views::fetch_topic(admin, name)).await else { return };
-    let Some(mirror) = topic.summary.and_then(|summary| summary.mirror) else { return };
+async fn request_deletion(
+    name: &str,
+    purge: bool,
+    validate_only: bool,
+    admin: &AdminClient,
+) -> Result<DeletedTopic, CliError> {
+    let mut client = new_client(admin);
+    let request = DeleteTopicRequest { name: name.to_owned(), topic_id: None, validate_only };
+    match admin.call(client.delete(request)).await {
+        Err(error) if purge => Err(deleted_topics::suggest_purge(error, name, admin).await),
+        result => result,
+    }
+}
+
+/// Warns of what the deletion of a mirror's copy means for a failover.
+fn warn_about_copy(deleted: &DeletedTopic, console: &mut Console) {
+    let Some(mirror) = &deleted.mirror else { return };
     console.eprintln(&format!(
         "warning: this topic is a copy of mirror {}. After its deletion, a failover is refused without --accept-loss \
          until the mirror has caught up again",
-        printable(&mirror)
+        printable(mirror)
     ));
 }
 

@@ -255,7 +255,9 @@ pub(super) fn promote(
         }
 
         // A pause would now only hide late writes. It stays if no operator has approved the contact with the source.
-        let is_paused = mirror.is_paused && (mirror.is_recovered || mirror.is_unchecked);
+        // It also stays if a demotion is cancelled: nothing was copied, so all of the source's records would seem late.
+        let is_demoting = image.mirrored_topics(id).any(|(_, link)| link.phase == MirrorPhase::Demoting);
+        let is_paused = mirror.is_paused && (mirror.is_recovered || mirror.is_unchecked || is_demoting);
         store(draft, Mirror { is_paused, is_promoted: true, ..mirror });
     }
     if schema_registry::needs_id_skip(&image, topics, checked_revision.is_some(), is_whole) {

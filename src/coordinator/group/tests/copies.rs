@@ -27,6 +27,7 @@ fn mirrored_shard() -> TestShard {
         is_paused: false,
         is_promoted: false,
         is_recovered: false,
+        is_unchecked: false,
         revision: 0,
     };
     apply(&mut shard, MirrorRecord::Set(Arc::new(mirror)));
