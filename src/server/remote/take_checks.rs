@@ -23,8 +23,8 @@ use crate::remote::{Bucket, ObjectKind, OwnerObjects, PartitionKey, RemoteError,
 const CONCURRENT_PARTITIONS: usize = 4;
 
 const URL_HINT: &str = "check that dohle.remote.url is right on this node, and that its directory is mounted";
-const RECOVERY_HINT: &str =
-    "if this cluster has started from old disks, run `dohle quorum recover`, after which it adopts the newer uploads";
+const RECOVERY_HINT: &str = "if this cluster has started from old disks, run `dohle quorum recover`, and then follow \
+                             `dohle status` to adopt the newer uploads. Do not do that if a clone has written them";
 const LOSS_HINT: &str = "to give those records up, add --accept-loss";
 
 /// Fails if the store and the metadata disagree. `accepts_loss` overrides that, unless the URL seems to be wrong.
