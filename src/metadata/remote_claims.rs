@@ -115,6 +115,24 @@ impl RemoteStore {
         has_proof
     }
 
+    /// Returns whether `node` may have no proof of continuity, while the store may lack the fork marker for that (T8).
+    pub(crate) fn awaits_fork_marker(&self, node: NodeId) -> bool {
+        let is_marker_pending = self.inherited_before == Some(self.claim) && !self.is_claim_verified;
+        is_marker_pending || !self.known_brokers.contains(&node)
+    }
+
+    /// Returns whether the claim without continuity that has this number and token is known to be this cluster's own.
+    pub(crate) fn has_made_claim(&self, number: u64, token: u64) -> bool {
+        // A lost round gives `claim` the winner's number, so it counts only if it is still that of an operator.
+        let is_taken = !self.is_forked && self.verified_index > MetadataIndex(0);
+        let taken = if is_taken { self.claim.number } else { 0 };
+        let last_won = self.previous_claim.map_or(taken, |previous| previous.number);
+        let is_latest = self.inherited_before.is_some_and(|claim| (claim.number, claim.token) == (number, token));
+
+        // A takeover skips the numbers that another copy has won.
+        is_latest || (self.taken_over_at..=last_won).contains(&number)
+    }
+
     /// Records whether `node` saw the directory while `claim` was the current one. Returns `None` if nothing changes.
     pub(crate) fn with_reader(&self, node: NodeId, claim: Claim, is_reader: bool) -> Option<Self> {
         let is_recent = claim == self.claim || Some(claim) == self.previous_claim;

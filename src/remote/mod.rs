@@ -10,6 +10,7 @@
 //!    owner/claim-<number>-<token>       shows which copy of the cluster uses it
 //!    owner/conflict-<number>-<token>    left by a copy that has found another one's claim
 //!    owner/fork-<number>-<token>        shows that two copies of the cluster have run
+//!    owner/fork-unproven-<claim>        shows that a cluster without proof of continuity has run
 //!    owner/takeover-<number>-<token>    the segment lists of the cluster to which an operator gave the directory
 //!    backups/<claim>-<index>-<nonce>    the metadata and the group offsets
 //!    topics/<topic id>/<partition>/
@@ -55,8 +56,7 @@
 //!
 //!   If two lists disagree and the local log confirms neither or both, the leader waits. It also waits instead of
 //!   adopting a disputed list (T8), unless the local log has the list's last batch and the list deletes no records.
-//!   Without a fork marker, the original has not run since a clone did, so the clone's uploads are the only
-//!   continuation, and are adopted.
+//!   A cluster without proof of continuity may be a clone, so its lists are disputed even if no conflict was noticed.
 //! - **T7.** The cluster's directory has a random name and a marker, which one broker writes before the metadata
 //!   records the name. A node writes or deletes only while it sees the marker and the cluster's latest claim, and a
 //!   leader looks again between an upload and its commit.
@@ -79,6 +79,9 @@
 //!   notice alone proves no fork, because every recovered cluster leaves one. Only an operator deletes the marker.
 //!   While it exists, a list is *disputed* if no takeover decides about it, and if it was written before the first
 //!   claim that an operator made after the fork.
+//!
+//!   A claim without continuity is preceded by a fork marker too, and a broker without the proof writes no list until
+//!   such a claim is verified. That marker disputes nothing if the metadata knows the claim as its own.
 //! - **T9.** Only the keeper deletes objects, with an image from before `verified_index`. It deletes only those that no
 //!   later version can name and that the newest backup does not name: those of an older `UploadId` than the
 //!   `RemoteLog`'s that are not in its segment list, and those of a topic whose purge the metadata records. The keeper
@@ -119,7 +122,7 @@ pub use error::RemoteError;
 pub use keys::{
     ObjectKind, PartitionKey, TOPICS_PREFIX, object_key, parse_object_name, partition_prefix, topic_prefix,
 };
-pub use owner::{GENERATION_SIZE, MARKER_KEY, OwnerObjects, claim_key, conflict_key, fork_key, generation};
+pub use owner::{GENERATION_SIZE, MARKER_KEY, OwnerObjects, claim_key, conflict_key, fork_key, generation, unproven_key};
 pub use rate_limiter::RateLimiter;
 pub use segment_list::{RemoteSegment, SegmentList};
 pub use stats::{DamagedObject, LastError, Operation, OperationCounts, RemoteCounts, RemoteStats};

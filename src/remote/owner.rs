@@ -11,6 +11,7 @@ const OWNER_PREFIX: &str = "owner/";
 const CLAIM_PREFIX: &str = "owner/claim-";
 const CONFLICT_PREFIX: &str = "owner/conflict-";
 const FORK_PREFIX: &str = "owner/fork-";
+const UNPROVEN_PREFIX: &str = "owner/fork-unproven-";
 const TAKEOVER_PREFIX: &str = "owner/takeover-";
 pub const MARKER_KEY: &str = "owner/marker";
 
@@ -37,6 +38,11 @@ pub fn fork_key(number: u64, token: u64) -> String {
     numbered_key(FORK_PREFIX, number, token)
 }
 
+/// Returns the key of the fork marker for a claim that had no proof of continuity.
+pub fn unproven_key(number: u64, token: u64) -> String {
+    numbered_key(UNPROVEN_PREFIX, number, token)
+}
+
 pub(super) fn takeover_key(number: u64, token: u64) -> String {
     numbered_key(TAKEOVER_PREFIX, number, token)
 }
@@ -61,8 +67,10 @@ pub struct OwnerObjects {
     pub claims: Vec<(u64, u64)>,
     /// The same for each conflict notice.
     pub conflicts: Vec<(u64, u64)>,
-    /// The same for each fork marker.
+    /// The same for each fork marker of a cluster that has lost the directory.
     pub forks: Vec<(u64, u64)>,
+    /// The same for each fork marker of a claim without continuity.
+    pub unproven: Vec<(u64, u64)>,
     /// The same for each takeover.
     pub takeovers: Vec<(u64, u64)>,
 }
@@ -75,6 +83,7 @@ impl Bucket {
             owner.claims.extend(parse_numbered_key(CLAIM_PREFIX, &object.key));
             owner.conflicts.extend(parse_numbered_key(CONFLICT_PREFIX, &object.key));
             owner.forks.extend(parse_numbered_key(FORK_PREFIX, &object.key));
+            owner.unproven.extend(parse_numbered_key(UNPROVEN_PREFIX, &object.key));
             owner.takeovers.extend(parse_numbered_key(TAKEOVER_PREFIX, &object.key));
         }
         Ok(owner)

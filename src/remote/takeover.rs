@@ -12,12 +12,12 @@ use super::bucket::Bucket;
 use super::encoding::{self, MAX_OBJECT_BYTES, Magic};
 use super::error::RemoteError;
 use super::keys::PartitionKey;
-use super::owner::{OwnerObjects, fork_key, generation, takeover_key};
+use super::owner::{OwnerObjects, fork_key, generation, takeover_key, unproven_key};
 use super::segment_list::{SegmentList, encode_name};
 use crate::base::ids::{MetadataIndex, TopicId};
 use crate::grpc::remote as proto;
 use crate::metadata::Image;
-use crate::metadata::remote::UploadId;
+use crate::metadata::remote::{RemoteStore, UploadId};
 
 const MAGIC: Magic = *b"DTO1";
 
@@ -68,17 +68,24 @@ pub enum ListVerdict {
 pub struct Takeovers {
     /// Newest first. Each is read only when a list is older than it.
     effective: Vec<(u64, u64, Option<proto::Takeover>)>,
-    newest_fork: Option<(u64, u64)>,
+    /// The number and the key of the newest fork marker that counts.
+    newest_fork: Option<(u64, String)>,
 }
 
 impl Takeovers {
     /// Leaves out a takeover whose claim was never written, because the other cluster then still owns the directory.
-    pub fn of(owner: &OwnerObjects) -> Self {
+    /// Also leaves out the fork markers of the claims that `store` knows as its own.
+    pub fn of(owner: &OwnerObjects, store: Option<&RemoteStore>) -> Self {
+        let is_own = |number: u64, token: u64| store.is_some_and(|store| store.has_made_claim(number, token));
+        let unproven = owner.unproven.iter().rfind(|(number, token)| !is_own(*number, *token));
+        let unproven = unproven.map(|(number, token)| (*number, unproven_key(*number, *token)));
+        let lost = owner.forks.last().map(|(number, token)| (*number, fork_key(*number, *token)));
+
         let has_taken_effect = |number: u64| owner.claims.iter().any(|(claim, _)| *claim >= number);
         let effective = owner.takeovers.iter().rev().filter(|(number, _)| has_taken_effect(*number));
         Self {
             effective: effective.map(|(number, token)| (*number, *token, None)).collect(),
-            newest_fork: owner.forks.last().copied(),
+            newest_fork: lost.max(unproven),
         }
     }
 
@@ -107,7 +114,7 @@ impl Takeovers {
         }
 
         // Only the copy that an operator has chosen writes lists in a later generation.
-        let fork = self.newest_fork.filter(|(number, _)| generation(*number) >= generation(list.claim));
-        Ok(fork.map_or(ListVerdict::Allowed, |(number, token)| ListVerdict::Disputed(fork_key(number, token))))
+        let fork = self.newest_fork.as_ref().filter(|(number, _)| generation(*number) >= generation(list.claim));
+        Ok(fork.map_or(ListVerdict::Allowed, |(_, marker)| ListVerdict::Disputed(marker.clone())))
     }
 }

@@ -520,3 +520,25 @@ async fn the_rate_limiter_follows_its_setting() {
     rate.store(u64::MAX, Ordering::Relaxed);
     assert!(timeout(Duration::from_secs(2), waiting).await.is_ok());
 }
+
+#[test]
+fn only_a_claim_of_the_metadata_itself_counts_as_its_own() {
+    let claim = |number: u64| Claim { number, ..store_state().claim };
+    let rebooted = RemoteStore { previous_claim: Some(claim(4)), inherited_before: Some(claim(5)), ..store_state() };
+    assert!(rebooted.has_made_claim(5, 0xab) && rebooted.has_made_claim(3, 1));
+    assert!(!rebooted.has_made_claim(5, 1) && !rebooted.has_made_claim(6, 1));
+
+    assert!(store_state().has_made_claim(3, 1), "an operator has confirmed the cluster");
+    assert!(!RemoteStore { taken_over_at: 5, ..store_state() }.has_made_claim(3, 1));
+    assert!(!RemoteStore { is_forked: true, ..store_state() }.has_made_claim(3, 1));
+}
+
+#[test]
+fn a_broker_without_proof_waits_for_the_fork_marker() {
+    let node = NodeId(1);
+    assert!(store_state().awaits_fork_marker(node));
+    let inherited_before = Some(store_state().claim);
+    let verified = RemoteStore { known_brokers: [node].into(), inherited_before, ..store_state() };
+    assert!(!verified.awaits_fork_marker(node));
+    assert!(RemoteStore { is_claim_verified: false, ..verified }.awaits_fork_marker(node));
+}

@@ -41,6 +41,16 @@ impl JobContext {
         if log.and_then(|log| log.version) == self.job.version { Ok(image) } else { Err(JobError::Outdated) }
     }
 
+    /// Fails while a recovered original could take this broker's lists for its own, because no fork marker exists (T8).
+    pub fn check_continuity(&self) -> Result<(), JobError> {
+        let image = self.broker.image();
+        if image.remote().store().is_some_and(|store| store.awaits_fork_marker(self.broker.node())) {
+            let reason = "this broker has restarted, and uploads once the keeper has renewed the cluster's claim";
+            return Err(RemoteError::Unavailable(reason.to_owned()).into());
+        }
+        Ok(())
+    }
+
     /// Returns the id for an attempt that begins now (T1). The keeper can distinguish it from inherited ones (T9).
     pub fn new_id(&self, image: &Image) -> UploadId {
         let random = self.broker.world().entropy.next_u64();

@@ -158,6 +158,7 @@ impl<'a> Attempt<'a> {
     }
 
     async fn check_owner(&self) -> Result<(), JobError> {
+        self.context.check_continuity()?;
         let checked = self.access.run(check_owner(Arc::clone(&self.access))).await;
         Ok(checked.ok_or(JobError::Outdated)??)
     }

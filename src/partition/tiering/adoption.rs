@@ -47,7 +47,7 @@ pub(crate) async fn find_recovered_list(
     partition: &Arc<Partition>,
 ) -> Result<RecoveredList, RemoteError> {
     let bucket = access.bucket()?;
-    let (objects, takeovers, history) = survey(&bucket, partition).await?;
+    let (objects, takeovers, history) = survey(access, &bucket, partition).await?;
     let start = history.start_after_deletion(&objects);
     let key = (partition.topic, partition.index);
     let newer = Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, false)).await?;
@@ -69,13 +69,14 @@ pub(crate) async fn find_adoptable_list(
     partition: &Arc<Partition>,
 ) -> Result<Option<(SegmentList, RemoteSegments)>, RemoteError> {
     let bucket = access.bucket()?;
-    let (objects, takeovers, history) = survey(&bucket, partition).await?;
+    let (objects, takeovers, history) = survey(access, &bucket, partition).await?;
     let key = (partition.topic, partition.index);
     Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, true)).await
 }
 
 /// Returns what the store and the replica have of a partition.
 async fn survey(
+    access: &RemoteAccess,
     bucket: &Bucket,
     partition: &Arc<Partition>,
 ) -> Result<(Vec<RemoteObject>, Takeovers, LogHistory), RemoteError> {
@@ -86,7 +87,7 @@ async fn survey(
     let worker = partition.export_worker();
     let history = timeout(DISK_TIMEOUT, worker.call(move || LogHistory::of(&replica))).await;
     let history = history.map_err(|_| RemoteError::Unavailable("the partition's disk does not respond".to_owned()))?;
-    Ok((objects, Takeovers::of(&owner), history))
+    Ok((objects, Takeovers::of(&owner, access.store_state().as_ref()), history))
 }
 
 /// A list that nothing has contradicted.
@@ -209,9 +210,9 @@ fn describe_tie(key: PartitionKey, first: &SegmentList, second: &SegmentList, of
 fn describe_dispute(key: PartitionKey, list: &SegmentList, fork: &str) -> RemoteError {
     let list = object_key(key, list.version, ObjectKind::List);
     RemoteError::Unavailable(format!(
-        "two copies of the cluster have run, and either may have written {list}; stop the copy that you do not want, \
-         and move its .list objects of all partitions out of the store; if the remaining ones are this cluster's, \
-         delete {fork} to adopt them"
+        "two copies of the cluster may have run, and either may have written {list}; stop the copy that you do not \
+         want, and move its .list objects of all partitions out of the store; if the remaining ones are this \
+         cluster's, as after a power outage, delete {fork} to adopt them"
     ))
 }
 
@@ -430,7 +431,7 @@ mod tests {
     /// Returns the index of the list that a leader without any metadata adopts.
     async fn adopt(bucket: &Bucket) -> Result<Option<u64>, RemoteError> {
         let objects = bucket.list_partition(KEY).await?;
-        let takeovers = Takeovers::of(&bucket.read_owner().await?);
+        let takeovers = Takeovers::of(&bucket.read_owner().await?, None);
         let chosen = choose_list(bucket, KEY, objects, takeovers, &history(0, 0, &[]), &batches(""), false).await?;
         Ok(chosen.map(|(list, _)| list.version.index.0))
     }

@@ -16,7 +16,7 @@ use crate::controller::{Command, RemoteCommand};
 use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::remote::{Claim, Ownership, RemoteStore};
-use crate::remote::{Bucket, MARKER_KEY, RemoteAccess, claim_key, fork_key};
+use crate::remote::{Bucket, MARKER_KEY, RemoteAccess, claim_key, fork_key, unproven_key};
 
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -25,7 +25,7 @@ const MAX_STEPS: usize = 12;
 
 /// The content of the marker, the claims and the notices, of which only the names matter.
 const OWNER_TEXT: &str = "A Dohle cluster uses this directory. Do not delete this object.\n";
-const FORK_TEXT: &str = "Two copies of a Dohle cluster have run with this directory.\n";
+const FORK_TEXT: &str = "Two copies of a Dohle cluster may have run with this directory.\n";
 
 /// Measures how long the claim has stayed the same.
 pub(super) struct Schedule {
@@ -119,6 +119,9 @@ async fn take_steps(
                 // a marker that an operator has deleted does not return.
                 if store.is_forked {
                     bucket.put(&fork_key(store.claim.number, store.claim.token), FORK_TEXT.into()).await?;
+                } else if store.ownership != Ownership::Foreign && store.inherited_before == Some(store.claim) {
+                    // This cluster may be a clone, and its original may be recovered before it notices any conflict.
+                    bucket.put(&unproven_key(store.claim.number, store.claim.token), FORK_TEXT.into()).await?;
                 }
                 bucket.put(&key, OWNER_TEXT.into()).await?;
                 owner = bucket.read_owner().await?;

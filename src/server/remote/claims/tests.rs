@@ -27,6 +27,7 @@ impl Directory {
             conflicts: self.conflicts.iter().copied().collect(),
             takeovers: Vec::new(),
             forks: Vec::new(),
+            unproven: Vec::new(),
         }
     }
 

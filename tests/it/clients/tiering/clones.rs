@@ -72,8 +72,13 @@ fn claim(cluster: &Cluster, command: &str) {
 #[track_caller]
 fn stop_and_recover(cluster: &mut Cluster) {
     cluster.stop(1);
-    let recover = format!("quorum recover --yes --data-dir {}", cluster.data_directory(1).display());
-    let (code, output) = dohle(cluster, 1, &recover);
+    recover(cluster);
+}
+
+#[track_caller]
+fn recover(cluster: &Cluster) {
+    let command = format!("quorum recover --yes --data-dir {}", cluster.data_directory(1).display());
+    let (code, output) = dohle(cluster, 1, &command);
     assert_eq!(code, Some(0), "{output}");
 }
 
@@ -165,8 +170,33 @@ fn a_recovery_after_a_conflict_waits_until_the_operator_accepts_a_continuation()
     assert!(topic.try_fetch(0).is_err());
 
     // The clone has uploaded one batch more than the original has.
-    fs::remove_file(find("fork-").unwrap()).unwrap();
+    while let Some(marker) = find("fork-") {
+        fs::remove_file(marker).unwrap();
+    }
     topic.wait_for_offset(LATEST, cloned_topic.tail());
+}
+
+#[test]
+fn a_recovery_before_any_conflict_does_not_adopt_the_deletions_of_a_clone() {
+    let store = Store::new();
+    let Twins { mut original, mut clone, topic, inherited } = Twins::start(&store);
+    let mut cloned_topic = topic.copy_in(&clone);
+    trim(&clone, JOBS, 10);
+    cloned_topic.append(1);
+    cloned_topic.wait_until_tiered();
+    clone.stop(1);
+
+    recover(&original);
+    original.restart(1);
+    poll_until("a leader is elected", || topic.connect_to_leader().is_some(), |is_elected| *is_elected);
+    let is_disputed = |(_, text): &(Option<i32>, String)| text.contains("two copies of the cluster may have run");
+    poll_until("the leader waits", || dohle(&original, 1, "status"), is_disputed);
+    assert!(topic.try_fetch(0).is_err());
+
+    for list in store.list_with("list").into_iter().filter(|list| !inherited.contains(list)) {
+        fs::remove_file(list).unwrap();
+    }
+    topic.wait_for_start(0);
 }
 
 #[test]
