@@ -28,7 +28,7 @@ pub(crate) struct RestoreArgs {
     /// Leave out a topic, or the schemas with `_schemas`; can be repeated
     #[arg(long = "skip-topic", value_name = "TOPIC")]
     skip_topics: Vec<String>,
-    /// Restore even if a group would skip records that were deleted and cannot be restored
+    /// Restore even if a group would skip deleted records, or the backup lacks the group offsets
     #[arg(long)]
     accept_loss: bool,
     #[command(flatten)]

@@ -120,6 +120,7 @@ async fn run(
     Box::pin(restore_topics(&target, &source, &plan, None, &BTreeSet::new())).await?;
     let mut offsets = Box::pin(source.choose_offsets(&bucket, plan.is_resumed, false)).await?;
     let accepts_loss = request.accept_loss;
+    report::check_offsets_known(catalog, &plan, offsets.as_deref(), accepts_loss)?;
     let mut ranges = Box::pin(find_ranges(&source, &image, &plan, offsets.as_deref(), accepts_loss)).await?;
     report::check_gaps(catalog, offsets.as_deref(), &ranges, accepts_loss)?;
 
@@ -167,7 +168,8 @@ async fn run(
         offsets = Box::pin(source.choose_offsets(&bucket, true, false)).await?;
         let image = target.current_image().await?;
         ranges = Box::pin(find_ranges(&source, &image, &plan, offsets.as_deref(), accepts_loss)).await?;
-        let checked = report::check_gaps(catalog, offsets.as_deref(), &ranges, accepts_loss);
+        let checked = report::check_offsets_known(catalog, &plan, offsets.as_deref(), accepts_loss)
+            .and_then(|()| report::check_gaps(catalog, offsets.as_deref(), &ranges, accepts_loss));
         checked.map_err(|error| error.with_context("the topics were created, but no offsets were restored"))?;
 
         begin("restoring offsets");

@@ -229,6 +229,18 @@ fn offsets_wait_until_every_uploading_topic_has_reached_its_end() {
 }
 
 #[test]
+fn a_reading_without_groups_is_published_at_once_and_only_until_a_group_exists() {
+    let image = source_image();
+    let mut tracker = OffsetTracker::default();
+    tracker.set_pending(Offsets { groups: CommittedOffsets::new(), ..reading(20) }, &image, image.applied());
+    assert_eq!(tracker.publish_if_reached(&image), None);
+    assert!(tracker.published(&image).is_some());
+
+    tracker.set_pending(reading(20), &image, image.applied());
+    assert_eq!(tracker.published(&image), None);
+}
+
+#[test]
 fn offsets_are_not_published_with_an_image_that_may_lack_their_topics() {
     let image = source_image();
     let mut tracker = OffsetTracker::default();

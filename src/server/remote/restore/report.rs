@@ -39,6 +39,26 @@ pub(super) fn list_first(items: &[impl Display]) -> Option<String> {
     (!items.is_empty()).then(|| named.join("; "))
 }
 
+/// Fails if records would be restored without a reading of the groups' offsets, unless the user accepts that. A source
+/// without groups has an empty reading.
+pub(super) fn check_offsets_known(
+    catalog: &Catalog,
+    plan: &Plan,
+    offsets: Option<&Offsets>,
+    accepts_loss: bool,
+) -> Result<(), HintedError> {
+    let is_restored = |id: &TopicId| matches!(plan.actions.get(id), Some(Action::Restore | Action::AlreadyRestored));
+    let has_records = catalog.topics.iter().any(|(id, topic)| is_restored(id) && topic.lists().next().is_some());
+    if offsets.is_some() || !has_records || accepts_loss {
+        return Ok(());
+    }
+    let message = "the backup has no group offsets that match its records, so applications would start at their \
+                   auto.offset.reset, and could skip input";
+    Err(HintedError::new(message)
+        .with_hint("if the source is running, wait until `dohle remote status` there shows no offsets as held back")
+        .with_hint("otherwise add --accept-loss, and run `dohle group reset` for each group before it starts"))
+}
+
 /// Fails if a group would skip records, unless the user accepts that.
 pub(super) fn check_gaps(
     catalog: &Catalog,

@@ -11,7 +11,7 @@ use super::audit::list_changes;
 use super::copy::{CopiedLogs, Copier};
 use super::plan::{Action, Plan, choose_settings, list_missing_schemas, list_settings};
 use super::positions::{Ranges, list_partitions, list_positions};
-use super::report::{add_lifted, check_gaps, describe};
+use super::report::{add_lifted, check_gaps, check_offsets_known, describe};
 use super::retention::{lift, list_lifted};
 use super::source::Source;
 use crate::base::clock::WallMillis;
@@ -393,6 +393,19 @@ fn a_group_whose_input_was_deleted_after_the_reading_is_named_and_continues_at_t
         let named = report.missing.iter().find(|missing| missing.name == "some input of group app");
         assert_eq!(named.and_then(|missing| missing.reason.rsplit(": ").next()), gap, "{offset}, {earlier_start}");
     }
+}
+
+#[test]
+fn records_are_restored_without_a_reading_of_the_offsets_only_on_request() {
+    let catalog = source_catalog();
+    let plan = plan_with(&[], &[]).unwrap();
+    let error = check_offsets_known(&catalog, &plan, None, false).unwrap_err().to_string();
+    assert!(error.contains("no group offsets") && error.contains("--accept-loss"), "{error}");
+    assert_eq!(check_offsets_known(&catalog, &plan, None, true), Ok(()));
+    assert_eq!(check_offsets_known(&catalog, &plan, Some(&Offsets::default()), false), Ok(()), "there are no groups");
+
+    let without_records = plan_with(&[], &["input", "output"]).unwrap();
+    assert_eq!(check_offsets_known(&catalog, &without_records, None, false), Ok(()));
 }
 
 /// Returns a backup in which `input` starts at offset 8.
