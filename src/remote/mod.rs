@@ -122,7 +122,9 @@ pub use error::RemoteError;
 pub use keys::{
     ObjectKind, PartitionKey, TOPICS_PREFIX, object_key, parse_object_name, partition_prefix, topic_prefix,
 };
-pub use owner::{GENERATION_SIZE, MARKER_KEY, OwnerObjects, claim_key, conflict_key, fork_key, generation, unproven_key};
+pub use owner::{
+    GENERATION_SIZE, MARKER_KEY, OwnerObjects, claim_key, conflict_key, fork_key, generation, unproven_key,
+};
 pub use rate_limiter::RateLimiter;
 pub use segment_list::{RemoteSegment, SegmentList};
 pub use stats::{DamagedObject, LastError, Operation, OperationCounts, RemoteCounts, RemoteStats};

@@ -84,7 +84,7 @@ impl OffsetTracker {
 
     /// `before` is an image from before the reading, and `index` is that of one from after it.
     pub(super) fn set_pending(&mut self, mut offsets: Offsets, before: &Image, index: MetadataIndex) {
-        // A reading without groups has no output to wait for. It tells a restore that no offsets are missing, so it
+        // A reading without groups has no output to wait for. It shows that no offsets are missing, so it
         // must leave the backup as soon as a group is known.
         if offsets.groups.is_empty() {
             offsets.ends.clear();
