@@ -186,11 +186,11 @@ fn a_recovery_before_any_conflict_does_not_adopt_the_deletions_of_a_clone() {
     cloned_topic.wait_until_tiered();
     clone.stop(1);
 
+    assert!(store.list().iter().any(|path| file_name(path).starts_with("fork-unproven-")));
+
     recover(&original);
     original.restart(1);
     poll_until("a leader is elected", || topic.connect_to_leader().is_some(), |is_elected| *is_elected);
-    let is_disputed = |(_, text): &(Option<i32>, String)| text.contains("two copies of the cluster may have run");
-    poll_until("the leader waits", || dohle(&original, 1, "status"), is_disputed);
     assert!(topic.try_fetch(0).is_err());
 
     for list in store.list_with("list").into_iter().filter(|list| !inherited.contains(list)) {
