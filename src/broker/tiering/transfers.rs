@@ -158,9 +158,11 @@ impl<'a> Attempt<'a> {
     }
 
     async fn check_owner(&self) -> Result<(), JobError> {
-        self.context.check_continuity()?;
         let checked = self.access.run(check_owner(Arc::clone(&self.access))).await;
-        Ok(checked.ok_or(JobError::Outdated)??)
+        checked.ok_or(JobError::Outdated)??;
+
+        // This comes second, because no claim is renewed while the store fails, and the operator needs that error.
+        self.context.check_continuity()
     }
 }
 
