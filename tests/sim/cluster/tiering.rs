@@ -148,7 +148,7 @@ async fn delete_fork_markers(cluster: &Cluster, broker: &Broker) {
     let Some(store) = &cluster.store else { return };
     let Some(bucket) = broker.remote().and_then(|access| access.bucket().ok()) else { return };
     let directory = format!("{}/", bucket.directory());
-    let markers = store.objects(&format!("{directory}owner/fork-"));
+    let markers = store.objects(&format!("{directory}owner/fork-unproven-"));
     let keys: Vec<String> = markers.keys().filter_map(|key| key.strip_prefix(&directory)).map(str::to_owned).collect();
     if !keys.is_empty() {
         drop(bucket.delete(&keys).await); // the next turn repeats a deletion that has failed
