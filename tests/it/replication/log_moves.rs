@@ -75,10 +75,12 @@ enum Crash {
 
 #[test]
 fn a_crash_at_any_point_of_a_move_leaves_exactly_one_complete_log() {
-    for crash in [Crash::Process, Crash::Power, Crash::ProcessAndTarget] {
+    let crashes = [Crash::Process, Crash::Power, Crash::ProcessAndTarget];
+    for (crash, is_overlay) in crashes.into_iter().flat_map(|crash| [(crash, false), (crash, true)]) {
         let mut crashes_with_two_logs = 0;
         for calls in 0.. {
             let (machine, node) = start_with_records(calls);
+            machine.disk.set_overlay(is_overlay);
             let partition = node.replica(TOPIC);
             let batch_bytes = partition.size() / BATCHES as u64;
             let mut flushed = Offset(BATCHES);
@@ -99,11 +101,15 @@ fn a_crash_at_any_point_of_a_move_leaves_exactly_one_complete_log() {
             node.remove_discarded();
             let recovered = node.replica(TOPIC);
             let ends = recovered.log_ends();
-            let case = format!("{crash:?} after {calls} calls");
+            let case = format!("{crash:?} after {calls} calls, overlay: {is_overlay}");
             assert_eq!(ends.log_start, LOG_START, "{case}");
             assert!(ends.end >= flushed, "{case}: the log ends at {}, but was flushed to {flushed}", ends.end);
             assert_eq!(recovered.size(), batch_bytes * ends.end.0 as u64, "{case}");
-            assert_eq!(copies(&machine), [recovered.dir().display().to_string()], "{case}");
+
+            // An overlay file system moves a directory file by file. A part that a crash leaves behind is archived.
+            let mut remaining = copies(&machine);
+            remaining.retain(|dir| !(is_overlay && !has_survived && dir.contains("/truncated/")));
+            assert_eq!(remaining, [recovered.dir().display().to_string()], "{case}");
             if has_survived {
                 moved.unwrap();
                 assert_eq!(*recovered.log_dir(), *Path::new("/b"), "{case}");
