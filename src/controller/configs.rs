@@ -4,7 +4,7 @@
 
 use super::draft::{Changes, ConfigValues, Draft};
 use super::elections::update_topic;
-use super::{Rejection, RejectionCode, mirror_guards, remote, remote_guards, schema_registry};
+use super::{Rejection, RejectionCode, mirror_guards, remote_guards, schema_registry};
 use crate::base::ids::{NodeId, TopicId};
 use crate::base::quote::excerpt;
 use crate::config::listener::Protocol;
@@ -98,7 +98,7 @@ fn alter_one(draft: &mut Draft<'_>, resource: &ConfigAlteration) -> Result<(), R
         && remote_guards::gives_up_records(draft.image(), topic)
         && !remote_guards::gives_up_records(&before, topic)
     {
-        remote::end_searches(draft, topic);
+        remote_guards::end_searches(draft, topic);
     }
     Ok(())
 }

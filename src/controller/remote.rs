@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::draft::Draft;
-use super::{NewTopic, Rejection, RejectionCode, deleted_topics, topics};
+use super::{NewTopic, Rejection, RejectionCode, deleted_topics, remote_guards, topics};
 use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
 use crate::metadata::configs::{ConfigName, ConfigScope, ConfigValue, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
@@ -135,7 +135,7 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
             let is_recovered = old.is_recovered && is_live;
             Some(RemoteLog { start: start.max(old.start), is_removed: false, is_recovered, ..old })
         }
-        RemoteAction::Confirm => current.and_then(confirm),
+        RemoteAction::Confirm => current.and_then(remote_guards::confirm),
         RemoteAction::Remove { previous, version } => {
             // A recovered log may not know its newest list, whose objects the removal would order deleted.
             let is_accepted = !conditions.is_enabled && !old.is_recovered && follows(previous, version);
@@ -143,21 +143,6 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
             if is_accepted { Some(removed) } else { current }
         }
     }
-}
-
-/// Returns what remains of a log for which no newer segment list will be adopted.
-fn confirm(log: RemoteLog) -> Option<RemoteLog> {
-    if log.is_placeholder() {
-        return log.version.map(|_| RemoteLog { is_removed: true, is_recovered: false, ..log });
-    }
-    Some(RemoteLog { is_recovered: false, ..log })
-}
-
-/// Lets the leaders of a topic go on without the store, because an operator has given up its remote records.
-pub(super) fn end_searches(draft: &mut Draft<'_>, topic: TopicId) {
-    let searching = draft.image().remote().logs_of(topic).filter(|(_, log)| log.is_recovered && !log.is_removed);
-    let logs = searching.map(|(index, log)| (index, confirm(log))).collect();
-    record_logs(draft, topic, logs);
 }
 
 fn record_logs(draft: &mut Draft<'_>, topic: TopicId, logs: Vec<(PartitionIndex, Option<RemoteLog>)>) {

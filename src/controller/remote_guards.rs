@@ -7,8 +7,9 @@
 use super::draft::{ConfigValues, Draft};
 use super::{Rejection, RejectionCode};
 use crate::base::ids::TopicId;
-use crate::metadata::Image;
 use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE, is_true};
+use crate::metadata::remote::{RemoteLog, RemoteRecord};
+use crate::metadata::{Image, MetadataRecord};
 
 const DEFAULT_CLEANUP_POLICY: &str = "log.cleanup.policy";
 const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
@@ -84,6 +85,23 @@ pub(super) fn check_switches(
 pub(super) fn gives_up_records(image: &Image, topic: TopicId) -> bool {
     let deletes = image.configs().value(&ConfigScope::Topic(topic), DELETE_ON_DISABLE).is_some_and(is_true);
     deletes && !image.configs().is_tiering_enabled(topic)
+}
+
+/// Returns what remains of a log for which no newer segment list will be adopted.
+pub(super) fn confirm(log: RemoteLog) -> Option<RemoteLog> {
+    if log.is_placeholder() {
+        return log.version.map(|_| RemoteLog { is_removed: true, is_recovered: false, ..log });
+    }
+    Some(RemoteLog { is_recovered: false, ..log })
+}
+
+/// Lets the leaders of a topic go on without the store, because an operator has given up its remote records.
+pub(super) fn end_searches(draft: &mut Draft<'_>, topic: TopicId) {
+    let searching = draft.image().remote().logs_of(topic).filter(|(_, log)| log.is_recovered && !log.is_removed);
+    let logs: Vec<_> = searching.map(|(index, log)| (index, confirm(log))).collect();
+    if !logs.is_empty() {
+        draft.record(MetadataRecord::Remote(RemoteRecord::LogsChanged { topic, logs }));
+    }
 }
 
 fn check_enabling(image: &Image, topic: TopicId, name: &str, policy: Option<&str>) -> Result<(), Rejection> {

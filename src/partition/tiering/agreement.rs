@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::timeout;
 
+use crate::base::error::HintedError;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::{EpochStart, LogRead, ReadRequest};
 use crate::partition::state::Partition;
@@ -63,19 +64,19 @@ impl LocalBatches for Arc<Partition> {
         let replica = Self::clone(self);
         let worker = self.export_worker();
         let read = timeout(DISK_TIMEOUT, worker.call(move || read_local_header(&replica, offset))).await;
-        let header = read.unwrap_or_else(|_| Err("the disk does not respond".to_owned()));
+        let header = read.unwrap_or_else(|_| Err(HintedError::new("the disk does not respond")));
         header.map_err(|reason| {
             RemoteError::Unavailable(format!("failed to read the local offset {offset} for a comparison: {reason}"))
         })
     }
 }
 
-fn read_local_header(partition: &Partition, offset: Offset) -> Result<Option<BatchHeader>, String> {
+fn read_local_header(partition: &Partition, offset: Offset) -> Result<Option<BatchHeader>, HintedError> {
     let request = ReadRequest { from: offset, until: Offset(i64::MAX), max_bytes: 1, at_least_one: true };
     let read = partition.lock().log.read(&request);
-    let slice = match read.map_err(|error| error.to_string())? {
+    let slice = match read.map_err(|error| HintedError::new(error.to_string()))? {
         LogRead::Memory(slice) => slice,
-        LogRead::File(read) => read.run().map_err(|error| error.to_string())?,
+        LogRead::File(read) => read.run().map_err(|error| HintedError::new(error.to_string()))?,
     };
     if slice.size == 0 {
         return Ok(None);
@@ -83,8 +84,8 @@ fn read_local_header(partition: &Partition, offset: Offset) -> Result<Option<Bat
 
     // A damaged batch must not make this cluster's own list look like another one's.
     let mut bytes = Bytes::from(slice.parts.concat());
-    let batch = Batch::split_from(&mut bytes).map_err(|error| error.to_string())?;
-    batch.verify().map_err(|error| error.to_string())?;
+    let batch = Batch::split_from(&mut bytes).map_err(|error| HintedError::new(error.to_string()))?;
+    batch.verify().map_err(|error| HintedError::new(error.to_string()))?;
     Ok(Some(*batch.header()))
 }
 
