@@ -89,12 +89,13 @@ type Event = fn(&mut Site);
 
 #[test]
 fn each_way_to_lose_copied_records_prevents_a_promotion_until_the_loss_is_accepted() {
-    let events: [Event; 7] = [
+    let events: [Event; 8] = [
         |site| _ = copy_again(site),
         delete_without_grace,
         restore_older_copy,
         restore_after_checkpoint,
         |site| restart_copy(site, LogState::Truncated),
+        |site| restart_copy(site, LogState::MaybeTruncated),
         adopt_partition,
         |site| site.world.recover(&[]),
     ];
@@ -119,9 +120,8 @@ fn each_way_to_lose_copied_records_prevents_a_promotion_until_the_loss_is_accept
 
 #[test]
 fn an_event_that_loses_no_copied_record_sets_no_mark() {
-    let events: [Event; 6] = [
+    let events: [Event; 5] = [
         |site| restart_copy(site, LogState::Intact),
-        |site| restart_copy(site, LogState::MaybeTruncated),
         |site| assert_eq!(site.sync(vec![source("orders", 3), source("bills", 1)], None), []),
         |site| {
             let local = site.create_local("local");
@@ -143,6 +143,22 @@ fn an_event_that_loses_no_copied_record_sets_no_mark() {
         event(&mut site);
         assert_eq!(find_loss(&site), None, "row {row}");
     }
+}
+
+#[test]
+fn each_election_without_an_intact_log_sets_a_new_mark() {
+    let mut site = Site::new();
+    restart_copy(&mut site, LogState::MaybeTruncated);
+    let late = clear(&site);
+    restart_copy(&mut site, LogState::MaybeTruncated);
+    site.repeat(&late);
+    let message = site.world.run(&site.force(&[site.orders], true)).1.unwrap_err().message;
+    assert!(message.contains("may have lost") && message.contains("all replicas"), "{message}");
+
+    // The partition keeps its unclean epoch, which must not mark the mirror again.
+    site.repeat(&clear(&site));
+    restart_copy(&mut site, LogState::Intact);
+    assert_eq!(find_loss(&site), None);
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! An operator who creates a mirror, promotes it at the time that the suite chooses, and moves the clients.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -278,8 +279,8 @@ pub async fn wait_until_promotable(mirroring: &Mirroring, topics: &[TopicId]) {
     }
 }
 
-/// Returns whether the mirror is marked. Power failures and recoveries mark it, although they lose no copied record.
-/// The operator therefore accepts the loss, and the checks still apply.
+/// Returns whether the mirror is marked. Crashes of all replicas and recoveries mark it, although they lose no copied
+/// record. The operator therefore accepts the loss, and the checks still apply.
 pub fn has_local_loss(image: &Image) -> bool {
     image.mirrors().iter().any(|mirror| image.mirrors().local_loss(mirror.id).is_some())
 }
@@ -294,11 +295,16 @@ pub fn build_promotion(image: &Image, accepts_loss: bool) -> Command {
 
 async fn promote(mirroring: &Mirroring) {
     mirroring.announce("the controller to accept the promotion");
+    let was_marked = Cell::new(false);
     let find_missing = |image: &Image| {
         let mirror = image.mirrors().named(NAME).expect("the mirror exists before its promotion is due");
-        (!mirror.is_promoted).then(|| build_promotion(image, has_local_loss(image)))
+        let is_marked = has_local_loss(image);
+        was_marked.set(was_marked.get() || is_marked);
+        (!mirror.is_promoted).then(|| build_promotion(image, is_marked))
     };
     mirroring.mirror.reconcile(find_missing).await;
+    let is_forced_without_loss = mirroring.is_forced() && !was_marked.get();
+    mirroring.count("forced promotions without accepted loss", usize::from(is_forced_without_loss));
 
     // A deleted copy keeps its link while it can be restored.
     let is_promoted = || {

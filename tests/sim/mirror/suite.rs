@@ -33,6 +33,7 @@ pub const COVERAGE: Coverage = Coverage {
     required_in_set: &[
         "planned mirror promotions",
         "forced mirror promotions",
+        "forced promotions without accepted loss",
         "promotions of single topics",
         "mirror promotions with ACLs",
         "mirror reversals",

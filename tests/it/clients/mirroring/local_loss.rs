@@ -1,9 +1,11 @@
 //! Tests that no command silently hands out group offsets whose output the mirror's cluster has lost.
 
+use std::fs;
+
 use serde_json::{Value, json};
 
 use super::link::Link;
-use super::topics::{ORDERS, append, assert_read_only, commit, read_commit, wait_for_copy};
+use super::topics::{ORDERS, append, assert_read_only, commit, read_commit, read_logs, wait_for_copy};
 use super::{SETTINGS, promote_with, run, run_mirror, wait_for_status, wait_until_caught_up};
 use crate::clients::create_topic;
 use crate::cluster::Cluster;
@@ -56,7 +58,7 @@ fn a_forced_promotion_is_refused_until_a_deleted_copy_has_caught_up_again() {
 }
 
 #[test]
-fn a_forced_promotion_waits_for_the_leaders_and_needs_no_consent_after_all_nodes_were_killed() {
+fn a_forced_promotion_waits_for_the_leaders_and_needs_no_consent_once_killed_nodes_have_caught_up() {
     let mut source = Cluster::start(1, &SETTINGS);
     create_topic(&source.client(), ORDERS, (4, 1), &[]);
     append(&source, ORDERS, "first");
@@ -70,7 +72,6 @@ fn a_forced_promotion_waits_for_the_leaders_and_needs_no_consent_after_all_nodes
     target.wait_all_ready();
     run_mirror(&target, "create", &format!("--from {}", source.bootstrap())).ok();
     wait_until_caught_up(&target);
-    source.kill(1);
 
     // Only the election after its return will show whether the node has lost records.
     target.kill(2);
@@ -83,7 +84,55 @@ fn a_forced_promotion_waits_for_the_leaders_and_needs_no_consent_after_all_nodes
     target.launch(1);
     target.launch(2);
     target.wait_all_ready();
+
+    // The elections mark the mirror, so the wait for the end of the mark must begin after them.
+    read_logs(&target, ORDERS);
+    wait_until_caught_up(&target);
+    source.kill(1);
     promote_with(&target, 2, "--force --yes");
+}
+
+#[test]
+fn a_forced_promotion_is_refused_after_a_volume_has_lost_its_cache_without_a_reboot() {
+    let mut source = Cluster::start(1, &SETTINGS);
+    let mut target = Cluster::start(1, &SETTINGS);
+    for topic in [ORDERS, INVOICES] {
+        create_topic(&source.client(), topic, (1, 1), &[]);
+        append(&source, topic, "first");
+    }
+    commit(&source, GROUP, ORDERS, 1);
+    run_mirror(&target, "create", &format!("--from {}", source.bootstrap())).ok();
+    wait_until_caught_up(&target);
+
+    // The broker saves its high watermarks every few seconds, and a later one would reveal the loss. The checkpoint
+    // file therefore goes back too, as if the broker had been killed before it wrote the next one.
+    let directory = target.partition_dir(1, &format!("{INVOICES}-0"));
+    let paths = [directory.join("00000000000000000000.log"), directory.with_file_name("checkpoint")];
+    let older_contents = paths.each_ref().map(|path| fs::read(path).unwrap());
+    for topic in [ORDERS, INVOICES] {
+        append(&source, topic, "second");
+    }
+    commit(&source, GROUP, ORDERS, 2);
+    poll_until("the new offset is copied", || read_commit(&target, GROUP, ORDERS, 0), |offset| *offset == 2);
+
+    target.kill(1);
+    for (path, content) in paths.iter().zip(older_contents) {
+        fs::write(path, content).unwrap();
+    }
+    source.kill(1);
+    target.restart(1);
+    assert_eq!(read_logs(&target, INVOICES)[0].end, 1, "the second invoice should be lost");
+    assert_eq!(read_commit(&target, GROUP, ORDERS, 0), 2, "the offset should stand for the lost invoice");
+
+    let reason = "may have lost copied records of topic";
+    let attempt = || run_mirror(&target, "promote", "--force --yes");
+    let outcome = poll_until("the promotion is checked", attempt, |it| it.code == Some(0) || it.err.contains(reason));
+    outcome.assert_fails(REFUSED, reason);
+    assert_read_only(&target, ORDERS);
+
+    // Any crash of a single node leads here, so the node must count as ready in spite of the mark.
+    target.wait_ready(1);
+    promote_with(&target, 1, "--force --accept-loss --yes");
 }
 
 #[test]
