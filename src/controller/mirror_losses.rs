@@ -5,11 +5,13 @@
 //! output later, an application that starts here skips input, until the mirror has copied the output again.
 //!
 //! [`mark`] inspects the records of every command, so no command has to know about mirrors. The end of a committed log
-//! moves back only if its topic is deleted or restored, in an unclean election, or in an adoption of strays. A recovery
-//! of the metadata does not pass through the controller, so `metadata/recovery.rs` sets the mark itself.
+//! moves back only if its topic is deleted or restored, in an election of a log that is not provably intact, or in an
+//! adoption of strays. A recovery of the metadata does not pass through the controller, so `metadata/recovery.rs` sets
+//! the mark itself.
 //!
-//! An election that has compared enough logs without a sign of loss is as safe as `acks=all` (step 2 of
-//! `election_rule.rs`). It sets no mark, because it follows whenever the processes of all replicas were killed.
+//! Each such election starts an unclean epoch. That includes step 2 of `election_rule.rs`, which follows whenever the
+//! processes of all replicas were killed. It seldom loses a record, but a volume can lose its cache without a sign. A
+//! replica cannot lead after a restart without that rule, because its registration removes it from the ISR.
 //!
 //! The output is also missing if the earlier checkpoints have left its topic out, so the mirror is marked when such a
 //! topic joins it. A topic that is new at the source has no output for them. One that the source has hidden from the
@@ -26,7 +28,7 @@ use super::{Rejection, RejectionCode};
 use crate::base::ids::{MetadataIndex, MirrorId, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
 use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorPhase, MirrorRecord};
-use crate::metadata::partitions::{LeaderRecovery, PartitionState};
+use crate::metadata::partitions::PartitionState;
 use crate::metadata::{Image, MetadataRecord};
 
 /// Marks the mirrors whose copies may have lost records by what the draft has changed since `before`.
@@ -59,10 +61,7 @@ pub(super) fn mark(draft: &mut Draft<'_>, before: &Image) {
 fn find_damaged(before: &Image, record: &MetadataRecord) -> Option<TopicId> {
     let is_unclean = |topic: TopicId, index: PartitionIndex, state: &PartitionState| {
         let old = before.topics().get(topic).and_then(|topic| topic.partition(index));
-        let has_new_epoch = state.unclean_epoch != old.and_then(|old| old.state.unclean_epoch);
-
-        // An election that has compared logs starts an unclean epoch too, but no leader recovery.
-        has_new_epoch && state.recovery == LeaderRecovery::Recovering
+        state.unclean_epoch != old.and_then(|old| old.state.unclean_epoch)
     };
     match record {
         // A restored copy lacks what was copied after its deletion.
@@ -122,6 +121,13 @@ pub(super) fn check_promotion(
         return Ok(());
     }
 
+    // An operator who has only seen a crash, and no sign of a loss, would otherwise take the error for a mistake.
+    let crashing = if loss.topics.is_empty() {
+        ""
+    } else {
+        "That is possible even if all replicas of a partition were only killed. "
+    };
+
     // A recovered mirror never copies again, so waiting cannot help.
     let name = &mirror.name;
     let waiting = if mirror.is_recovered {
@@ -136,8 +142,9 @@ pub(super) fn check_promotion(
         ""
     };
     Err(RejectionCode::PolicyViolation.because(format!(
-        "mirror {name} was not promoted, because {loss}, and the mirror has not caught up since. Any group offsets \
-         that it has copied may stand for that output, so an application could skip input. {restoring}{waiting}To \
-         promote now, use `--force --accept-loss`, and then move the groups back with `dohle group reset`."
+        "mirror {name} was not promoted, because {loss}, and the mirror has not caught up since. {crashing}Any group \
+         offsets that the mirror has copied may stand for that output, so an application could skip input. \
+         {restoring}{waiting}To promote now, use `--force --accept-loss`, and then move the groups back with `dohle \
+         group reset`."
     )))
 }

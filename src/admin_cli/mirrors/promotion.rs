@@ -34,7 +34,7 @@ pub(crate) struct PromoteArgs {
     /// Promote without the source, and lose whatever has not been copied
     #[arg(long, conflicts_with = "reverse")]
     force: bool,
-    /// Promote even if this cluster has lost copied records, so that applications may skip input
+    /// Promote even if this cluster may have lost copied records, so applications may skip input
     #[arg(long, requires = "force", conflicts_with = "reverse")]
     accept_loss: bool,
     /// Seconds to wait for each step, such as for the mirror to catch up
