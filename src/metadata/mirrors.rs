@@ -114,17 +114,25 @@ impl LocalLoss {
     pub(crate) fn may_include(&self, name: &str) -> bool {
         self.has_more_topics || self.topics.contains(name)
     }
+
+    /// Describes a mark with these fields. It takes no mark, because a status omits the topics that its caller may not
+    /// see, and counts them among the others.
+    pub(crate) fn describe(topics: &[String], has_more_topics: bool) -> String {
+        let others = if has_more_topics { " and others" } else { "" };
+        let affected = match topics {
+            [] if has_more_topics => "some topics".to_owned(),
+            [] => return "this cluster may lack records of topics that were added to the mirror".to_owned(),
+            [name] => format!("topic {name}{others}"),
+            _ => format!("topics {}{others}", topics.join(", ")),
+        };
+        format!("this cluster may have lost copied records of {affected}")
+    }
 }
 
 impl fmt::Display for LocalLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names: Vec<&str> = self.topics.iter().map(|name| &**name).collect();
-        let others = if self.has_more_topics { " and others" } else { "" };
-        match names.as_slice() {
-            [] => f.write_str("this cluster may lack records of topics that were added to the mirror"),
-            [name] => write!(f, "this cluster may have lost copied records of topic {name}{others}"),
-            _ => write!(f, "this cluster may have lost copied records of topics {}{others}", names.join(", ")),
-        }
+        let names: Vec<String> = self.topics.iter().map(|name| name.to_string()).collect();
+        f.write_str(&Self::describe(&names, self.has_more_topics))
     }
 }
 

@@ -8,7 +8,7 @@ use crate::admin::mirror_status::{MAX_LAG_MS, describe, list_topics};
 use crate::base::clock::WallMillis;
 use crate::grpc::admin::MirrorStatus;
 use crate::grpc::split_hints;
-use crate::metadata::mirrors::{Mirror, MirrorPhase, MirroredTopic};
+use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorPhase, MirroredTopic};
 use crate::metadata::topics::Topic;
 
 /// How long a loss is reported. Nothing can repair it, and `dohle mirror status` goes on listing it.
@@ -122,18 +122,11 @@ fn find_old_offsets(status: &MirrorStatus) -> Option<Finding> {
 
 fn find_local_loss(status: &MirrorStatus) -> Option<Finding> {
     let loss = status.local_loss.as_ref().filter(|_| !status.is_promoted)?;
-    let sentence = format!(
-        "This cluster may lack output for the group offsets that mirror {} has copied. Until the mirror has caught up \
-         again, an application could skip input after a failover.",
-        status.name
-    );
+    let name = &status.name;
+    let sentence = format!("Until mirror {name} has caught up again, a failover could make an application skip input.");
     let finding = new_finding(Id::MirrorLocalLoss, status, sentence)
         .with_hint("let the mirror catch up. Until then, a forced promotion needs --accept-loss");
-    if loss.topics.is_empty() {
-        return Some(finding);
-    }
-    let others = if loss.has_more_topics { " and others" } else { "" };
-    Some(with_free_text(finding, "topics", &format!("{}{others}", loss.topics.join(", "))))
+    Some(with_free_text(finding, "reason", &LocalLoss::describe(&loss.topics, loss.has_more_topics)))
 }
 
 /// Reports a topic or a DENY that is not copied. A client can cause the former, by creating a topic of that name here.

@@ -17,6 +17,7 @@ use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::{LateRecords, ListMirrorsRequest, MirrorLoss, MirrorStatus};
 use crate::grpc::split_hints;
+use crate::metadata::mirrors::LocalLoss;
 
 /// How long `status` watches a mirror that is behind, to estimate when it will have caught up.
 const SAMPLE_TIME: Duration = Duration::from_secs(1);
@@ -315,19 +316,13 @@ fn format_problems(status: &MirrorStatus) -> Vec<String> {
 }
 
 fn format_local_loss(status: &MirrorStatus, loss: &MirrorLoss) -> String {
-    let problem = match (printable(&loss.topics.join(", ")), loss.has_more_topics) {
-        (names, _) if names.is_empty() => "lack records of some topics".to_owned(),
-        (names, true) => format!("have lost copied records of {names} and others"),
-        (names, false) => format!("have lost copied records of {names}"),
-    };
+    let problem = printable(&LocalLoss::describe(&loss.topics, loss.has_more_topics));
     let hint = if status.is_promoted {
         "unless you have done so, move the groups back with `dohle group reset`"
     } else {
         "until the mirror has caught up again, a forced promotion needs --accept-loss"
     };
-    format!(
-        "warning: this cluster may {problem}, and any copied group offsets may stand for that output\nhint: {hint}\n"
-    )
+    format!("warning: {problem}, and any copied group offsets may stand for that output\nhint: {hint}\n")
 }
 
 pub(super) fn format_late_writes(late_writes: &[LateRecords]) -> String {

@@ -236,6 +236,9 @@ fn a_mark_names_a_bounded_number_of_topics() {
     assert_eq!(loss.topics.len(), LocalLoss::MAX_TOPICS);
     assert!(names.iter().all(|name| loss.may_include(name)) && loss.to_string().ends_with("and others"), "{loss}");
 
+    // A status has no names for a caller who may see none of the topics.
+    assert_eq!(LocalLoss::describe(&[], true), "this cluster may have lost copied records of some topics");
+
     // The harness compares the hash with that of a snapshot, which has no trace of the mark.
     site.repeat(&Command::DeleteMirror { mirror: site.mirror, delete_topics: true });
 }

@@ -43,7 +43,7 @@ fn a_forced_promotion_is_refused_until_a_deleted_copy_has_caught_up_again() {
     let names_topic = |status: &Value| status["local_loss"]["topics"] == json!([INVOICES]);
     wait_for_status(&target, 1, "the status has the loss", names_topic);
     let status = run_mirror(&target, "status", "").ok();
-    assert!(status.contains("lost copied records of invoices"), "{status}");
+    assert!(status.contains("lost copied records of topic invoices"), "{status}");
     poll_until("the loss is a finding", || run(&target, "status"), |it| it.out.contains("[mirror_local_loss]"));
 
     link.restore();
