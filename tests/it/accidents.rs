@@ -2,18 +2,22 @@
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
+use bytes::Bytes;
+use dohle::base::ids::{ProducerEpoch, ProducerId};
 use dohle::kafka_wire::ErrorCode;
+use dohle::record::BatchBuilder;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use serde_json::Value;
 
 use crate::clients::findings::{follow, wait_until_gone};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json, json_at, quorum};
+use crate::health::{dohle, json, json_at, quorum, wait_for_output};
 use crate::history_store::wait_for_history;
 use crate::kafka_api::WireClient;
-use crate::kafka_api::wire::batch;
+use crate::kafka_api::wire::{batch, now};
 use crate::process::{eventually, poll_until};
 
 pub const CLUSTER_ID: &str = "dohle.cluster.id=4L6g3nShT-eMCtK--X86sw";
@@ -146,6 +150,52 @@ fn replicas_survive_the_loss_of_all_metadata_and_can_be_adopted_or_purged() {
     strays(0);
     wait_until_gone(&cluster, 1, "stray_replicas");
     poll_until("the files are deleted", || stray_directory.exists(), |exists| !exists);
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    assert!(Command::new("cp").arg("-a").arg(from.join(".")).arg(to).status().unwrap().success());
+}
+
+/// Sends one record to `orders` for each sequence number, always with the same producer id and epoch.
+fn send_sequences(cluster: &Cluster, sequences: &[i32]) {
+    let mut wire = WireClient::connect(cluster.kafka(wait_for_leader(cluster, "orders")));
+    for sequence in sequences {
+        let builder = BatchBuilder::idempotent(ProducerId(7), ProducerEpoch(0), *sequence);
+        let built = builder.record(now(), None, Some(b"record".as_slice()), &[]).build();
+        let bytes: Bytes = built.parts().map(|part| &part[..]).concat().into();
+        let send = || wire.try_produce("orders", bytes.clone());
+        poll_until("the batch is acknowledged", send, |code| *code == ErrorCode::None);
+    }
+}
+
+#[test]
+fn a_producer_with_the_id_of_one_in_the_adopted_log_of_a_clone_loses_no_record() {
+    let mut original = Cluster::start(1, &[]);
+    original.stop(1);
+    let mut clone = Cluster::new(1, &[]);
+    copy_directory(&original.data_directory(1), &clone.data_directory(1));
+    clone.restart(1);
+    wait_for_output(&clone, 1, "cluster status --wait --brokers 1", 0, "");
+    json(&clone, 1, "topic create orders --partitions 1");
+    send_sequences(&clone, &[0, 1]);
+    clone.stop(1);
+
+    copy_directory(&clone.partition_dir(1, "orders-0"), &original.partition_dir(1, "orders-0"));
+    original.restart(1);
+    wait_for_output(&original, 1, "cluster status --wait --brokers 1", 0, "");
+    let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
+    let strays = poll_until("the stray is reported", || json_at(original.admin(1), "stray list"), is_listed);
+    json(&original, 1, &format!("stray adopt {} --allow-deleted-records", strays[0]["topic_id"].as_str().unwrap()));
+
+    // The first batch has the id, the epoch and the sequence of an adopted one. Only its own retry is a duplicate.
+    send_sequences(&original, &[0, 0]);
+    assert_eq!(end_offset(&original, "orders"), 3);
+
+    // The next leader replays the adopted batches, and must drop their state too.
+    original.kill(1);
+    original.restart(1);
+    send_sequences(&original, &[0, 1]);
+    assert_eq!(end_offset(&original, "orders"), 4);
 }
 
 #[test]
