@@ -606,6 +606,7 @@ fn decode_partition(it: proto::Partition) -> Partition {
         partition_epoch: PartitionEpoch(it.partition_epoch),
         recovery: decode_recovery(it.recovering),
         unclean_epoch: it.unclean_epoch.map(LeaderEpoch),
+        adopted_end: None,      // leaders take it from the metadata
         awaits_recovery: false, // only leaders receive this reply
         flushed: ReplicaSet(it.flushed),
         adding: ReplicaSet(it.adding),

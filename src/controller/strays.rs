@@ -191,6 +191,8 @@ fn build_partitions(holders: &[(NodeId, &StrayTopic)], first: PartitionIndex) ->
             leader_epoch: best.epoch.next(),
             // The new epoch is unclean, because other replicas may have diverged from the leader at any offset.
             unclean_epoch: Some(best.epoch.next()).filter(|epoch| epoch.0 > 0),
+            // Nothing shows whether this cluster or a clone of it wrote the log, so every adoption records the end.
+            adopted_end: Some(best),
             ..PartitionState::default()
         };
         Ok(Partition { replicas: replicas.iter().take(MAX_REPLICAS).map(|(_, node)| *node).collect(), state })

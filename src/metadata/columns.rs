@@ -13,7 +13,7 @@
 use super::codec::MalformedRecord;
 use super::partitions::{LeaderRecovery, MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
 use super::record::PartitionChange;
-use crate::base::ids::{LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex};
+use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, PartitionEpoch, PartitionIndex};
 use crate::grpc::metadata as proto;
 use bytes::Bytes;
 use std::num::NonZeroU64;
@@ -110,6 +110,8 @@ fn encode_states<'a>(states: impl Iterator<Item = &'a PartitionState> + Clone) -
         partition_epoch: encode_column(states.clone().map(|it| it.partition_epoch.0 as u32), 0),
         recovering: encode_column(states.clone().map(|it| it.recovery == LeaderRecovery::Recovering), false),
         unclean_epoch: encode_column(states.clone().map(|it| it.unclean_epoch.map_or(0, |epoch| epoch.0 as u32)), 0),
+        adopted_epoch: encode_column(states.clone().map(|it| LogEnd::to_fields(it.adopted_end).0), -1),
+        adopted_end: encode_column(states.clone().map(|it| LogEnd::to_fields(it.adopted_end).1), -1),
         awaits_recovery: encode_column(states.clone().map(|it| it.awaits_recovery), false),
         impaired: encode_column(states.clone().map(|it| it.impaired.0), 0),
         flushed: encode_column(states.clone().map(|it| it.flushed.0), 0),
@@ -130,6 +132,8 @@ fn decode_states(states: Option<proto::PartitionStates>, count: usize) -> Result
     let partition_epoch = decode_column(it.partition_epoch, 0, count, "states.partition_epoch")?;
     let recovering = decode_column(it.recovering, false, count, "states.recovering")?;
     let unclean_epoch = decode_column(it.unclean_epoch, 0, count, "states.unclean_epoch")?;
+    let adopted_epoch = decode_column(it.adopted_epoch, -1, count, "states.adopted_epoch")?;
+    let adopted_end = decode_column(it.adopted_end, -1, count, "states.adopted_end")?;
     let awaits_recovery = decode_column(it.awaits_recovery, false, count, "states.awaits_recovery")?;
     let impaired = decode_column(it.impaired, 0, count, "states.impaired")?;
     let flushed = decode_column(it.flushed, 0, count, "states.flushed")?;
@@ -149,6 +153,7 @@ fn decode_states(states: Option<proto::PartitionStates>, count: usize) -> Result
             partition_epoch: PartitionEpoch(epoch(partition_epoch[row], "states.partition_epoch")?),
             recovery: if recovering[row] { LeaderRecovery::Recovering } else { LeaderRecovery::Recovered },
             unclean_epoch: Some(LeaderEpoch(epoch(unclean_epoch[row], "states.unclean_epoch")?)).filter(|it| it.0 > 0),
+            adopted_end: LogEnd::from_fields(adopted_epoch[row], adopted_end[row]),
             awaits_recovery: awaits_recovery[row],
             flushed: ReplicaSet(flushed[row]),
             adding: ReplicaSet(adding[row]),

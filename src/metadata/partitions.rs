@@ -3,7 +3,7 @@
 //! The ISR is disjoint from the ELR and from the offline set, and the leader is in the ISR. During a reassignment, the
 //! replica list holds the target replicas in order, then those being removed.
 
-use crate::base::ids::{LeaderEpoch, NodeId, PartitionEpoch};
+use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, PartitionEpoch};
 use std::fmt;
 use std::num::NonZeroU64;
 use std::sync::Arc;
@@ -52,6 +52,9 @@ pub struct PartitionState {
     /// The latest leader epoch whose leader was not known to have all committed records. It is never cleared: a replica
     /// that missed the election can return at any time, and must then truncate the records that the leader lacked.
     pub unclean_epoch: Option<LeaderEpoch>,
+    /// The end of the log at its adoption as a stray. Another cluster with the same producer ids may have written the
+    /// batches before it, so every leader drops their producer state (M8 in `server/mirror/mod.rs`).
+    pub adopted_end: Option<LogEnd>,
     /// Whether the partition is waiting for its first leader after the metadata was recovered from a copy that may be
     /// out of date. Its ELR, and even its list of replicas, may then be older than the logs.
     pub awaits_recovery: bool,

@@ -184,6 +184,7 @@ fn topic_history() -> Vec<MetadataRecord> {
         unclean_epoch: Some(LeaderEpoch(1)),
         last_known_leader: Some(NodeId(2)),
         awaits_recovery: true,
+        adopted_end: Some(LogEnd { epoch: LeaderEpoch(0), offset: Offset(12) }),
         ..PartitionState::default()
     };
     let mut moving = partition(&[3, 1, 2], 1);

@@ -120,6 +120,7 @@ pub(super) fn partition_digest(topic: TopicId, index: PartitionIndex, partition:
     // The fields below are unset in nearly every partition, so hashing them only when set saves time.
     let digest = if state.offline.is_empty() { digest } else { digest.word(u64::from(state.offline.0)) };
     let digest = state.unclean_epoch.map_or(digest, |epoch| digest.pair(1, epoch.0 as u32));
+    let digest = state.adopted_end.map_or(digest, |end| digest.pair(7, end.epoch.0 as u32).word(end.offset.0 as u64));
     let digest = if state.awaits_recovery { digest.pair(4, 1) } else { digest };
     let digest = if state.impaired.is_empty() { digest } else { digest.pair(5, state.impaired.0) };
     let digest = if state.flushed.is_empty() { digest } else { digest.pair(2, state.flushed.0) };

@@ -79,8 +79,8 @@ pub(super) struct PartitionInner {
     pub(super) writer: PartitionWriter,
     /// The name of the mirror to which the topic is linked, for error messages.
     pub(super) mirror: Option<Arc<str>>,
-    /// The end of the copied batches at the last promotion, even if that mirror has since been deleted (M8).
-    pub(super) promoted_end: Option<LogEnd>,
+    /// The end of the batches that another cluster may have written, as of the last promotion or adoption (M8).
+    pub(super) copied_end: Option<LogEnd>,
     pub(super) producers: Producers,
     /// The charge to the topic's owner for `producers`.
     pub(super) producer_charge: Charge,
@@ -257,7 +257,7 @@ impl Partition {
             remote: None,
             writer: PartitionWriter::Clients,
             mirror: None,
-            promoted_end: None,
+            copied_end: None,
             producer_charge: context.producer_memory.charge_replica(&name, producers.len()),
             producers,
             verifications: Verifications::default(),

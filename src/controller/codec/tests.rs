@@ -185,6 +185,7 @@ fn replies() -> Vec<Result<Reply, Rejection>> {
         partition_epoch: PartitionEpoch(9),
         recovery: LeaderRecovery::Recovering,
         unclean_epoch: Some(LeaderEpoch(4)),
+        adopted_end: None,
         awaits_recovery: false,
         flushed: ReplicaSet(0b100),
         adding: ReplicaSet(0b001),

@@ -286,6 +286,7 @@ fn check_epochs(old: &Partition, new: &Partition) {
     let (before, after) = (&old.state, &new.state);
     assert!(after.leader_epoch >= before.leader_epoch, "the leader epoch decreased: {new:?}");
     assert!(after.unclean_epoch >= before.unclean_epoch, "the unclean epoch decreased: {new:?}");
+    assert_eq!(after.adopted_end, before.adopted_end, "the end of the adopted log changed: {new:?}");
     assert!(after.partition_epoch >= before.partition_epoch, "the partition epoch decreased: {new:?}");
     let changed = before != after;
     let has_new_epoch = after.partition_epoch > before.partition_epoch;

@@ -69,18 +69,23 @@ impl Partition {
     pub(crate) fn update_writer(self: &Arc<Self>, image: &Image) {
         let mirrors = image.mirrors();
         let link = mirrors.topic(self.topic);
-        if let Some(end) = link.and_then(|link| link.progress(self.index).promoted_end) {
-            self.set_promoted_end(end);
+
+        // An adoption creates the partition, so any promotion is later.
+        let promoted_end = link.and_then(|link| link.progress(self.index).promoted_end);
+        let adopted_end = image.topics().get(self.topic).and_then(|it| it.partition(self.index)?.state.adopted_end);
+        if let Some(end) = promoted_end.or(adopted_end) {
+            self.set_copied_end(end);
         }
+
         let mirror = link.and_then(|link| mirrors.get(link.mirror));
         self.set_writer(mirrors.writer(self.topic, self.index), mirror.map(|mirror| Arc::clone(&mirror.name)));
     }
 
-    /// Records where the copied batches ended at the last promotion. Call this before clients become the writer (M8).
-    pub fn set_promoted_end(&self, end: LogEnd) {
+    /// Records where the log ended at its last promotion or adoption. Call this before clients may write (M8).
+    pub fn set_copied_end(&self, end: LogEnd) {
         let mut state = self.lock();
-        if state.promoted_end != Some(end) {
-            state.promoted_end = Some(end);
+        if state.copied_end != Some(end) {
+            state.copied_end = Some(end);
             state.forget_copied_producers();
         }
     }
@@ -343,30 +348,30 @@ impl PartitionInner {
         self.check_client_writes()
     }
 
-    /// Returns whether the log may have batches from a mirror.
+    /// Returns whether the log may have batches from another cluster.
     pub(crate) fn may_have_copies(&self) -> bool {
-        self.writer != PartitionWriter::Clients || self.promoted_end.is_some()
+        self.writer != PartitionWriter::Clients || self.copied_end.is_some()
     }
 
-    /// Drops the producer state that comes from copied batches, if this replica leads a promoted partition (M8).
+    /// Drops the producer state that comes from before a promotion or an adoption, if this replica leads (M8).
     ///
     /// Every new leader must call this, because following and recovery record all batches. A leader never rebuilds its
     /// producer state, so the produce path needs no check.
     pub(crate) fn forget_copied_producers(&mut self) {
-        let Some(promoted) = self.promoted_end else { return };
+        let Some(copied) = self.copied_end else { return };
         let Role::Leading(leader) = &self.role else { return };
-        let mut own_start = promoted.offset;
+        let mut own_start = copied.offset;
 
         // An unclean election may have chosen a log that missed the promotion, and has fewer or more copied batches.
-        // Whatever was written in a later leader epoch is this cluster's.
-        if leader.core.unclean_epoch() > Some(promoted.epoch) {
+        // An adoption counts as such an election. Whatever was written in a later leader epoch is this cluster's.
+        if leader.core.unclean_epoch() > Some(copied.epoch) {
             let epochs = self.log.epochs();
-            let later = epochs.iter().find(|entry| entry.epoch > promoted.epoch);
+            let later = epochs.iter().find(|entry| entry.epoch > copied.epoch);
             let later_start = later.map_or(self.log.log_end(), |entry| entry.start);
 
             // A log that has only later epochs may just have deleted the promotion, together with local batches.
-            let previous = epochs.iter().rfind(|entry| entry.epoch <= promoted.epoch);
-            let has_missed_epoch = previous.is_some_and(|entry| entry.epoch < promoted.epoch);
+            let previous = epochs.iter().rfind(|entry| entry.epoch <= copied.epoch);
+            let has_missed_epoch = previous.is_some_and(|entry| entry.epoch < copied.epoch);
             own_start = if has_missed_epoch { later_start } else { own_start.min(later_start) };
         }
         self.producers.forget_before(own_start);

@@ -231,7 +231,7 @@ fn produce_colliding(leader: &Arc<Partition>, sequence: i32) -> i64 {
 }
 
 fn promote_at(partition: &Arc<Partition>, epoch: i32, end: i64) {
-    partition.set_promoted_end(LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(end) });
+    partition.set_copied_end(LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(end) });
     set_writer(partition, PartitionWriter::Clients);
 }
 
