@@ -17,6 +17,7 @@ use super::node::{NAMES, REGISTRY_PORT};
 use super::{Cluster, Phase};
 use crate::world::Machine;
 use crate::world::rng::SharedRng;
+use crate::world::trace::Trace;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
@@ -91,8 +92,8 @@ impl RegistryClient<'_> {
     }
 
     async fn register(&self, name: String) -> Option<Registered> {
-        let body = json!({ "schema": json!({ "type": "fixed", "name": name, "size": 1 }).to_string() }).to_string();
-        let (status, response) = self.request(self.node, &format!("POST /subjects/{name}/versions"), &body).await?;
+        let (line, body) = build_registration(&name);
+        let (status, response) = self.request(self.node, &line, &body).await?;
         let Some(id) = response["id"].as_i64() else {
             self.cluster.report_violation(format!("{} rejected schema {name}: {status} {response}", self.node));
             return None;
@@ -130,22 +131,38 @@ impl RegistryClient<'_> {
         true
     }
 
-    /// Sends a request on a new connection. Returns `None` after a network error, a timeout or a 5xx status.
     async fn request(&self, node: &str, line: &str, body: &str) -> Option<(u16, Value)> {
-        let exchange = async {
-            let address = format!("{node}:{REGISTRY_PORT}");
-            let mut stream = self.network.connect(&address).await.ok()?;
-            let headers = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
-            let request = format!("{line} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{headers}\r\n\r\n{body}");
-            stream.write_all(request.as_bytes()).await.ok()?;
-            let mut response = String::new();
-            stream.read_to_string(&mut response).await.ok()?;
-            let (head, body) = response.split_once("\r\n\r\n")?;
-            Some((head.split(' ').nth(1)?.parse::<u16>().ok()?, serde_json::from_str::<Value>(body).ok()?))
-        };
-        let response = timeout(REQUEST_TIMEOUT, exchange).await.ok().flatten();
-        let outcome = response.as_ref().map_or("nothing".to_owned(), |(status, body)| format!("{status} {body}"));
-        self.cluster.trace.with_source("schemas").event(format_args!("{line} on {node} returned {outcome}"));
-        response.filter(|(status, _)| *status < 500)
+        send_request(self.network, &self.cluster.trace, node, line, body).await
     }
+}
+
+/// Returns the request line and the body that register a schema called `name`, in a subject with the same name.
+pub fn build_registration(name: &str) -> (String, String) {
+    let schema = json!({ "type": "fixed", "name": name, "size": 1 });
+    (format!("POST /subjects/{name}/versions"), json!({ "schema": schema.to_string() }).to_string())
+}
+
+/// Sends a request on a new connection. Returns `None` after a network error, a timeout or a 5xx status.
+pub async fn send_request(
+    network: &dyn Network,
+    trace: &Trace,
+    node: &str,
+    line: &str,
+    body: &str,
+) -> Option<(u16, Value)> {
+    let exchange = async {
+        let address = format!("{node}:{REGISTRY_PORT}");
+        let mut stream = network.connect(&address).await.ok()?;
+        let headers = format!("Content-Type: application/json\r\nContent-Length: {}", body.len());
+        let request = format!("{line} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n{headers}\r\n\r\n{body}");
+        stream.write_all(request.as_bytes()).await.ok()?;
+        let mut response = String::new();
+        stream.read_to_string(&mut response).await.ok()?;
+        let (head, body) = response.split_once("\r\n\r\n")?;
+        Some((head.split(' ').nth(1)?.parse::<u16>().ok()?, serde_json::from_str::<Value>(body).ok()?))
+    };
+    let response = timeout(REQUEST_TIMEOUT, exchange).await.ok().flatten();
+    let outcome = response.as_ref().map_or("nothing".to_owned(), |(status, body)| format!("{status} {body}"));
+    trace.with_source("schemas").event(format_args!("{line} on {node} returned {outcome}"));
+    response.filter(|(status, _)| *status < 500)
 }

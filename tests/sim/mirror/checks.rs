@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use dohle::base::ids::{Offset, PartitionIndex};
+use dohle::config::internal_topics::SCHEMAS;
 use dohle::metadata::Image;
 use dohle::metadata::mirrors::MirrorPhase;
 use dohle::record::{Batch, BatchHeader, EndTxnMarker, Record, TxnOutcome};
@@ -157,10 +158,10 @@ pub struct PromotedPartition {
     skipped_to: Offset,
 }
 
-/// Returns the promoted partitions, apart from those whose source may have misbehaved.
+/// Returns the promoted partitions, apart from those whose source may have misbehaved, and that of `_schemas`.
 pub fn promoted_partitions(image: &Image) -> Vec<PromotedPartition> {
     let mut promoted = Vec::new();
-    for topic in image.topics().iter_by_name().filter(|topic| *topic.name != *FRAGILE) {
+    for topic in image.topics().iter_by_name().filter(|topic| *topic.name != *FRAGILE && *topic.name != *SCHEMAS.name) {
         let link = image.mirrors().topic(topic.id).filter(|link| link.phase == MirrorPhase::Promoted);
         let Some(link) = link else { continue };
         for (index, _) in topic.partitions() {

@@ -8,7 +8,8 @@
 //! replicas of each cluster have committed, and `checks.rs` compares the two. None of them causes a fault. The mirror
 //! suite has its own faults (`suite.rs`), and the mixed suite copies into its usual cluster (`cluster/mirroring.rs`).
 //!
-//! A [`Scenario`] adds steps to some runs of the mirror suite: `single_topic.rs`, `reversal.rs` and `acls.rs`.
+//! A [`Scenario`] adds steps to some runs of the mirror suite: `single_topic.rs`, `reversal.rs`, `acls.rs` and
+//! `schemas.rs`.
 
 mod acls;
 mod checks;
@@ -19,6 +20,7 @@ mod incidents;
 mod observed_log;
 mod operator;
 mod reversal;
+mod schemas;
 mod single_topic;
 mod site;
 mod suite;
@@ -40,6 +42,7 @@ use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 use checks::History;
 pub use operator::{operate, tier_topics};
+use schemas::SchemaHistory;
 pub use site::{Site, node_flags};
 pub use suite::{COVERAGE, run};
 
@@ -88,6 +91,8 @@ struct Scenario {
     handover: Handover,
     /// Whether the mirror copies ACLs. The promotion must then be a planned one.
     has_acls: bool,
+    /// Whether both clusters have a schema registry. The mirror must then be promoted as a whole.
+    has_schemas: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
@@ -119,6 +124,7 @@ pub struct Mirroring {
     /// The event that the operator is waiting for, or `None` once the final checks have run.
     awaited: RefCell<Option<String>>,
     history: RefCell<History>,
+    schemas: RefCell<SchemaHistory>,
     counts: RefCell<BTreeMap<&'static str, u64>>,
     violations: RefCell<Vec<String>>,
 }
@@ -139,6 +145,7 @@ impl Mirroring {
             lacks_output: Cell::new(false),
             awaited: RefCell::new(Some("its start".to_owned())),
             history: RefCell::default(),
+            schemas: RefCell::default(),
             counts: RefCell::default(),
             violations: RefCell::default(),
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dohle::base::ids::TopicId;
 use dohle::client::TopicSpec;
+use dohle::config::internal_topics::SCHEMAS;
 use dohle::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget, CreatePartitions, NewPartitions};
 use dohle::grpc::peer::CheckPromotionRequest;
 use dohle::kafka_wire::Text;
@@ -23,7 +24,7 @@ use super::clients::{self, Clients, STAGES};
 use super::site::TOPIC_PREFIX;
 use super::{
     Handover, INITIAL_TOPICS, INPUT, LATE, MIDDLE, Mirroring, OUTPUT, PARTITIONS, RETRY_BACKOFF, STATE, Site,
-    TIERED_TOPICS, acls, has_initial_topics, is_tiered, partitions, poll_until, reversal, run_with_background,
+    TIERED_TOPICS, acls, has_initial_topics, is_tiered, partitions, poll_until, reversal, run_with_background, schemas,
     single_topic,
 };
 use crate::hosts::node_at;
@@ -72,6 +73,9 @@ pub async fn operate(mirroring: Rc<Mirroring>, rng: SharedRng) {
 async fn migrate(mirroring: &Mirroring, rng: &SharedRng) {
     let mut watchers = vec![keep_mirror(mirroring, rng).boxed_local(), clients::try_writes(mirroring).boxed_local()];
     watchers.extend(STAGES.map(|stage| clients::watch_offsets(mirroring, stage).boxed_local()));
+    if mirroring.scenario.has_schemas {
+        watchers.push(schemas::probe_mirror(mirroring, rng.fork()).boxed_local());
+    }
     run_with_background(watchers, copy_and_promote(mirroring, rng).boxed_local()).await;
 
     let promoted = checks::promoted_partitions(&mirroring.mirror.image());
@@ -96,6 +100,9 @@ async fn migrate(mirroring: &Mirroring, rng: &SharedRng) {
     clients.drain(STAGES[1]).await;
     Box::pin(wait_until_all_is_read(mirroring, &promoted)).await;
     checks::check_all(mirroring, &promoted, &processed);
+    if mirroring.scenario.has_schemas {
+        Box::pin(schemas::check_promoted(mirroring)).await;
+    }
     if is_reversal {
         Box::pin(reversal::check_standby(mirroring, &promoted)).await;
     }
@@ -106,6 +113,9 @@ async fn copy_and_promote(mirroring: &Mirroring, rng: &SharedRng) {
     let mut source_tasks = Clients::on_source(mirroring, rng).tasks();
     if mirroring.plan.has_topic_changes {
         source_tasks.push(change_topics(mirroring, rng).boxed_local());
+    }
+    if mirroring.scenario.has_schemas {
+        source_tasks.push(schemas::register_at_source(mirroring, rng.fork()).boxed_local());
     }
 
     if mirroring.plan.is_forced {
@@ -123,7 +133,11 @@ async fn copy_and_promote(mirroring: &Mirroring, rng: &SharedRng) {
             !is_changed || has_changed_setting(&mirroring.mirror.image()) || mirroring.is_forced()
         };
         mirroring.wait_for("the changed setting to be copied", has_setting).await;
-        Box::pin(wait_until_promotable(mirroring, &[])).await;
+        if mirroring.scenario.has_schemas {
+            Box::pin(schemas::promote_as_checked(mirroring)).await;
+        } else {
+            Box::pin(wait_until_promotable(mirroring, &[])).await;
+        }
         promote(mirroring).await;
     }
     mirroring.count("mirror promotions", 1);
@@ -138,6 +152,9 @@ async fn wait_until_due(mirroring: &Mirroring, rng: &SharedRng, awaited: &str) {
     }
     if mirroring.scenario.handover == Handover::OneTopicFirst {
         Box::pin(single_topic::run(mirroring, rng)).await;
+    }
+    if mirroring.scenario.has_schemas && !mirroring.is_forced() {
+        schemas::wait_for_copy(mirroring).await;
     }
     mirroring.wait_for(awaited, || mirroring.is_promotion_due.get()).await;
     if mirroring.scenario.handover == Handover::Reversal {
@@ -213,9 +230,13 @@ fn has_changed_setting(image: &Image) -> bool {
 /// Returns the command that makes the other cluster a mirror of `source`.
 pub fn build_creation(mirroring: &Mirroring, source: &Site, is_paused: bool) -> Command {
     let source_cluster = source.image().cluster().id.expect("the source has started").to_string();
+    let mut include = vec![format!("{TOPIC_PREFIX}.*")];
+    if mirroring.scenario.has_schemas {
+        include.push(SCHEMAS.name.to_owned());
+    }
     let spec = MirrorSpec {
         bootstrap: source.bootstrap(),
-        topics: NameFilter { include: vec![format!("{TOPIC_PREFIX}.*")], exclude: Vec::new() },
+        topics: NameFilter { include, exclude: Vec::new() },
         groups: NameFilter { include: vec![".*".to_owned()], exclude: Vec::new() },
         copies_acls: mirroring.scenario.has_acls,
         ..MirrorSpec::default()

@@ -1,7 +1,8 @@
 //! The mirror suite: a source on the hosts `n1` to `n3`, and a mirror on `n4` to `n6`. Each numbers its nodes from 1.
 //!
 //! Odd seeds plan the promotion, and even seeds force it. Most even seeds first have an incident at the source, and
-//! one deletes a copy. [`choose_scenario`] lists the seeds that promote one topic first, swap the roles or copy ACLs.
+//! one deletes a copy. [`choose_scenario`] lists the seeds that promote one topic first, swap the roles, or copy ACLs
+//! or schemas.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use super::{
     node_flags, operate, partitions,
 };
 use crate::accidents::test_cluster::Outcome;
+use crate::cluster::REGISTRY_PORT;
 use crate::hosts::Hosts;
 use crate::runner::{Coverage, Report};
 use crate::world::logs::{self, CapturedErrors};
@@ -36,6 +38,10 @@ pub const COVERAGE: Coverage = Coverage {
         "forced promotions without accepted loss",
         "promotions of single topics",
         "mirror promotions with ACLs",
+        "planned mirror promotions with schemas",
+        "forced mirror promotions with schemas",
+        "mirrored schemas",
+        "schemas rejected by mirrors",
         "mirror reversals",
         "mirror reversals with ACLs",
         "batches mirrored after reversals",
@@ -87,7 +93,7 @@ pub fn run(seed: u64, trace: Trace) -> Report {
     Report { stats, violations }
 }
 
-/// Returns a seed's scenario. None of these seeds has an incident, because a stopped partition holds back checkpoints.
+/// Returns a seed's scenario. The listed seeds have no incident, because a stopped partition holds back checkpoints.
 fn choose_scenario(seed: u64) -> Scenario {
     let (handover, has_acls) = match seed % 24 {
         11 => (Handover::Reversal, false),
@@ -96,7 +102,9 @@ fn choose_scenario(seed: u64) -> Scenario {
         21 => (Handover::Whole, true),
         _ => (Handover::Whole, false),
     };
-    Scenario { handover, has_acls }
+    // In every second round of 24 seeds, those without another scenario copy schemas.
+    let has_schemas = seed % 48 > 24 && handover == Handover::Whole && !has_acls;
+    Scenario { handover, has_acls, has_schemas }
 }
 
 /// The simulation of one seed.
@@ -123,6 +131,9 @@ impl Run<'_> {
         }
         if scenario.has_acls {
             flags = flags.iter().map(|own| format!("{own} {}", acls::NODE_FLAGS)).collect();
+        }
+        if scenario.has_schemas {
+            flags = flags.iter().map(|own| format!("{own} --schema-registry-listen :{REGISTRY_PORT}")).collect();
         }
         let faults = Faults::new(flags, is_fsync, rng.fork(), trace);
 

@@ -348,3 +348,21 @@ fn a_forced_promotion_does_not_reuse_the_id_of_a_schema_that_was_not_copied() {
     assert!(!local.contains("schema 2 "), "{local}");
     assert!(dry_run.err.contains("skips millions of ids"), "{dry_run:?}");
 }
+
+#[test]
+fn a_standby_refuses_schemas_before_its_source_has_any() {
+    let settings = [&SETTINGS[..], &["dohle.schema.registry.listen=127.0.0.1:0"]].concat();
+    let source = Cluster::start(1, &settings);
+    let target = Cluster::start(1, &settings);
+    run(&source, &format!("topic create {ORDERS}")).ok();
+    run_mirror(&target, "create", &format!("--from {}", source.bootstrap())).ok();
+
+    // The registry may still be starting.
+    let register = || register_schema(&target, "payments-value", "long");
+    let is_decided = |outcome: &Outcome| outcome.code == Some(0) || outcome.err.contains("selects the topic _schemas");
+    let outcome = poll_until("the registry accepts or refuses the schema", register, is_decided);
+    assert_ne!(outcome.code, Some(0), "{outcome:?}");
+
+    register_when_ready(&source, "orders-value", "string");
+    wait_for_output(&target, 1, "schema get 1", 0, "string");
+}
