@@ -5,7 +5,8 @@
 //! a write that succeeds without a change, because a newer leader may have deleted the schema whose id it returns.
 //!
 //! A mirrored topic takes no record that could be such a proof, so the controller confirms this broker's metadata
-//! instead. The same goes for a read while there is no topic. Only a write creates it, so that a mirror still can.
+//! instead. The same goes for a read while there is no topic. Only a write creates it, and only if no mirror selects
+//! it. A local topic would keep the source's schemas out, and give the ids in copied records to other schemas.
 
 use std::sync::Arc;
 
@@ -21,10 +22,12 @@ use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex};
 use crate::broker::{Broker, RegistryAppendError, RegistrySnapshot, Shard, SubmitError};
 use crate::config::internal_topics::SCHEMAS;
 use crate::controller::RejectionCode;
+use crate::coordinator::name_matcher::NameMatcher;
 use crate::coordinator::registry::{Outcome, Registry, RegistryEvent, Request, RequestKind, Response};
 use crate::coordinator::{AppendError, LogRecord};
 use crate::grpc::peer::RestRequest;
-use crate::metadata::mirrors::PartitionWriter;
+use crate::metadata::Image;
+use crate::metadata::mirrors::{Mirror, PartitionWriter};
 use crate::partition::PartitionError;
 use crate::schema::Budget;
 use crate::security::Principal;
@@ -119,11 +122,9 @@ impl Leader {
         }
     }
 
-    /// Handles a read with an empty registry, and creates the topic for a write.
+    /// Handles a read with an empty registry, and creates the topic for a write unless a mirror may still copy it.
     async fn execute_without_topic(&self, operation: &Operation) -> Result<Response, Failure> {
-        if matches!(operation.kind(), RequestKind::Write) {
-            return self.create_topic().await;
-        }
+        // This broker may have missed the creation of the topic, or the creation or promotion of a mirror.
         if !self.broker.sync_metadata_together().await {
             return Err(Failure::NotApplied);
         }
@@ -136,6 +137,15 @@ impl Leader {
         let can_be_restored = image.restorable().named(SCHEMAS.name).next().is_some();
         if can_be_restored || image.find_internal_stray(SCHEMAS.name).is_some() {
             return self.create_topic().await;
+        }
+        if matches!(operation.kind(), RequestKind::Write) {
+            let Some(mirror) = find_selecting_mirror(&image) else { return self.create_topic().await };
+            let message = format!(
+                "the registry is read-only, because mirror {0} selects the topic _schemas: make the change at the \
+                 source, promote the mirror, or exclude the topic with `dohle mirror alter {0} --exclude-topics`",
+                mirror.name
+            );
+            return Ok(Response::error(codes::NOT_PERMITTED, &message));
         }
         drop(image);
         Ok(self.decide_read_only(&Registry::default(), operation).await.response)
@@ -348,6 +358,13 @@ impl Leader {
         let result = result.unwrap_or_else(|status| Err(Response::error(codes::UNAVAILABLE, status.message())));
         result.unwrap_or_else(|response| Outcome { response, records: Vec::new(), event: None })
     }
+}
+
+/// Returns a mirror that would copy `_schemas` if it found that topic at its source.
+fn find_selecting_mirror(image: &Image) -> Option<&Mirror> {
+    let mirrors = image.mirrors();
+    let mut copying = mirrors.iter().filter(|mirror| !mirrors.was_promoted(mirror.id, SCHEMAS.name));
+    copying.find(|mirror| NameMatcher::new(&mirror.spec.topics).is_ok_and(|matcher| matcher.matches(SCHEMAS.name)))
 }
 
 /// Holds back the response to a request that appended nothing, until it is safe to send.
