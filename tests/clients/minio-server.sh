@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Runs MinIO on loopback: `minio-server.sh PORT DIRECTORY`. It keeps its objects in the directory, and accepts only
-# requests that are signed with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+# Runs MinIO: `minio-server.sh [HOST:]PORT DIRECTORY`. The default host is loopback. It keeps its objects in the
+# directory, and accepts only requests that are signed with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
 #
 # The first call installs it from conda-forge into a cache directory (under XDG_CACHE_HOME). `minio-server.sh fetch`
 # only installs it. Needs `micromamba`.
@@ -19,9 +19,11 @@ fetch() {
     rm -rf mamba
 }
 
-[[ $# -eq 2 || $* = fetch ]] || { echo "usage: minio-server.sh fetch | PORT DIRECTORY" >&2 && exit 2; }
+[[ $# -eq 2 || $* = fetch ]] || { echo "usage: minio-server.sh fetch | [HOST:]PORT DIRECTORY" >&2 && exit 2; }
 install_once "$home" fetch
 [ "$1" != fetch ] || exit 0
 export MINIO_ROOT_USER=$AWS_ACCESS_KEY_ID MINIO_ROOT_PASSWORD=$AWS_SECRET_ACCESS_KEY
 export MINIO_BROWSER=off MINIO_UPDATE=off
-exec "$home/conda/bin/minio" server --quiet --certs-dir "$2/certs" --address "127.0.0.1:$1" "$2/objects"
+address=$1
+[[ $address = *:* ]] || address=127.0.0.1:$address
+exec "$home/conda/bin/minio" server --quiet --certs-dir "$2/certs" --address "$address" "$2/objects"

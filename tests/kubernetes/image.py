@@ -1,6 +1,7 @@
 """Writes a container image to stdout, in the format of `docker save`: `image.py TAG PROGRAM`.
 
-The image has only the program and this machine's copies of its libraries. It is laid out like deploy/Dockerfile's.
+The image has only the program, and this machine's libraries and certificate authorities. It is laid out like
+deploy/Dockerfile's.
 """
 
 import hashlib
@@ -13,12 +14,16 @@ import subprocess
 import sys
 import tarfile
 
+AUTHORITIES = "/etc/ssl/certs/ca-certificates.crt"
+
 tag, program = sys.argv[1:]
 name = os.path.basename(program)
 
 buffer = io.BytesIO()
 with tarfile.open(fileobj=buffer, mode="w", dereference=True) as files:
     files.add(program, f"opt/dohle/{name}")
+    # A node cannot set up its S3 client without this file, even for an endpoint that uses http://.
+    files.add(AUTHORITIES, AUTHORITIES.lstrip("/"))
     libraries = subprocess.run(["ldd", program], capture_output=True, text=True).stdout  # empty for a static program
     for library in set(re.findall(r"/\S+", libraries)):
         files.add(library, library.lstrip("/"))

@@ -55,7 +55,7 @@ check_rendering() {
     check_rendered "host: dohle-2.test" "$balancers,external.domain=test,external.annotations.host=\$(POD).test"
     check_rendered 'password: {name: "metrics"' "$monitor,podMonitor.secretName=metrics"
 
-    # Nor does it have an object store.
+    # These are the values for an object store. The test cluster has no roles with which to reach one.
     check_rendered 'value: "s3://logs/eu"' insecure=true,tieredStorage.url=s3://logs/eu
     check_rendered 'secretRef: {name: "s3"}' insecure=true,tieredStorage.url=s3://logs,tieredStorage.secretName=s3
     check_rendered "role: uploader" insecure=true,serviceAccountAnnotations.role=uploader

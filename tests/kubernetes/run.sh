@@ -14,6 +14,7 @@
 #   scale       The cluster goes from 3 nodes to 5, 3, 5 and 3. `kubectl scale` is refused.
 #   volume      A pod that loses its volume catches up.
 #   reinstall   An uninstallation ends, and a new installation finds the records and protects its rollouts.
+#   tiering     A topic keeps its old records in MinIO. After a rollout, the cluster still owns all of its objects.
 #
 # These only run when they are named:
 #
@@ -30,7 +31,8 @@ source tests/kubernetes/cluster.sh
 source tests/kubernetes/render.sh
 source tests/kubernetes/scenarios.sh
 
-default_scenarios=(apply external upgrade refused restart repair scale volume reinstall)
+# `tiering` is last, because a cluster never forgets its store. The others thus run on a cluster that has none.
+default_scenarios=(apply external upgrade refused restart repair scale volume reinstall tiering)
 logs=$(realpath -m "${CARGO_TARGET_DIR:-target}/test-logs/kubernetes")
 
 usage() {
@@ -51,8 +53,9 @@ run_in_namespaces() {
 
     [ "$(id -u)" -eq 0 ] || { echo "this test must run as root" >&2 && exit 2; }
     [ -x "$binary" ] || { echo "$binary is missing: cargo build --bins" >&2 && exit 2; }
-    # The namespaces have no network access, so the client is installed first.
+    # The namespaces have no network access, so the client and MinIO are installed first.
     tests/clients/python-client.sh fetch
+    tests/clients/minio-server.sh fetch
     rm -rf "$logs"
     workdir=$(mktemp -d -t dohle-kubernetes.XXXXXX)
     trap clean_up EXIT

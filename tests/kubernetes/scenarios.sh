@@ -377,3 +377,92 @@ scenario_reinstall() {
 delete_as_controller() {
     kubectl delete pod "$1" --dry-run=server --as system:serviceaccount:kube-system:statefulset-controller
 }
+
+# Starts MinIO on the machine's address, which the pods can reach, and creates the Secret that leads them there.
+start_store() {
+    local address=$machine:9000 key=dohle secret=the-secret-key
+    # MinIO takes each directory for a bucket.
+    mkdir -p "$workdir/minio/objects/example-logs"
+    start minio env AWS_ACCESS_KEY_ID=$key AWS_SECRET_ACCESS_KEY=$secret \
+        tests/clients/minio-server.sh "$address" "$workdir/minio"
+    wait_until "MinIO is ready" curl --silent --show-error --fail --max-time 10 "http://$address/minio/health/cluster"
+
+    printf '%s\n' "AWS_ENDPOINT_URL=http://$address" AWS_REGION=us-east-1 AWS_ACCESS_KEY_ID=$key \
+        AWS_SECRET_ACCESS_KEY=$secret >"$workdir/s3.env"
+    kubectl create secret generic dohle-s3 --from-env-file="$workdir/s3.env" >/dev/null
+}
+
+all_see_marker() {
+    dohle remote status -o json | jq -ec '.brokers | ., map(.sees_marker) == [true, true, true]'
+}
+
+# Succeeds if, in every partition of `clicks`, only the store has the records before the given offset.
+has_local_start() {
+    dohle remote status # after a timeout, this shows what blocks the uploads
+    dohle topic describe clicks -o json |
+        jq -ec --argjson offset "$1" '[.partitions[].local_start_offset] | ., min >= $offset'
+}
+
+# Usage: print_clicks PARTITION FIRST LAST
+print_clicks() {
+    seq --format "click-$1-%.0f" "$2" "$3"
+}
+
+# Usage: write_clicks FIRST LAST
+#
+# Appends these records to each partition, and waits until they have left the disks. The first record is number 1.
+write_clicks() {
+    local partition
+    # Leaders move for a few seconds after a rollout, and repeating a write that has failed could duplicate records.
+    wait_until "the preferred replicas lead" dohle cluster status --wait --leaders --timeout 5
+    for partition in 0 1 2; do
+        print_clicks $partition "$1" "$2" | dohle topic produce clicks --partition $partition >/dev/null
+    done
+    wait_until "the local start has moved to $2" has_local_start "$2"
+}
+
+# Checks that each partition has exactly its records up to the given number, in order.
+check_clicks() {
+    local partition found=$workdir/logs/clicks.log
+    for partition in 0 1 2; do
+        dohle topic consume clicks --partition $partition --offset start >"$found"
+        print_clicks $partition 1 "$1" | cmp - "$found" || fail "clicks-$partition has other records than were written"
+    done
+    say "  Read all $((3 * $1)) records of the tiered topic"
+}
+
+scenario_tiering() {
+    local report
+    start_store
+    helm_upgrade --values tests/kubernetes/tiering-values.yaml
+    wait_until_healthy 3
+    wait_until "all nodes see the marker in the store" all_see_marker
+
+    dohle topic create clicks --partitions 3 --config remote.storage.enable=true \
+        --config dohle.remote.roll.ms=1s --config local.retention.ms=1s >/dev/null
+    wait_until "the topic exists" dohle topic describe clicks
+    write_clicks 1 1000
+    check_clicks 1000
+
+    say "  kubectl rollout restart"
+    watch_pods
+    kubectl rollout restart statefulset/dohle >/dev/null
+    wait_until_healthy 3
+    check_one_at_a_time
+
+    # Only the next claim decides whether the cluster has inherited its objects. New records leave the disks only after
+    # such a claim, so the checks below cannot come too early.
+    write_clicks 1001 2000
+    check_clicks 2000
+    report=$(dohle remote check --data -o json) || fail "the check of the store failed: $report"
+    expect "the checked partitions" 3 "$(jq .partitions <<<"$report")"
+
+    # The finding also needs unused records, so its absence alone would not show that nothing is inherited.
+    expect "the state of the store" '{"ownership":"sole","keeps_inherited":false}' \
+        "$(dohle remote status -o json | jq -c '{ownership, keeps_inherited}')"
+    expect "the findings about inherited objects" "[]" \
+        "$(dohle status -o json | jq -c '.findings | map(select(.id == "remote_objects_kept"))')"
+
+    # The nodes keep their store, and MinIO keeps running. Without a tiered topic, no later scenario needs either.
+    dohle topic delete clicks --purge --yes >/dev/null
+}
