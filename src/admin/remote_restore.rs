@@ -11,14 +11,13 @@ use tonic::{Request, Response, Status};
 use super::handle::NodeHandle;
 use super::remote::to_store_status;
 use super::topics::origin;
-use crate::base::error::HintedError;
 use crate::base::executor::BoxFuture;
 use crate::base::object_store::StoreUrl;
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::cluster_restore_server::ClusterRestore;
 use crate::grpc::admin::{RestoreClusterReply, RestoreClusterRequest, RestoreProgress, RestoreReport};
 use crate::server::http_auth::Caller;
-use crate::server::remote::{RestoreAudit, restore_audited};
+use crate::server::remote::{OperationError, RestoreAudit, restore_audited};
 
 /// The time between two messages. They also show the caller that the node is alive.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -56,7 +55,7 @@ impl ClusterRestore for ClusterRestoreService {
         let permit = Arc::clone(&self.turn).try_acquire_owned().map_err(busy)?;
 
         let (sender, progress) = watch::channel(RestoreProgress::default());
-        let restore: BoxFuture<'static, Result<RestoreReport, HintedError>> = Box::pin(async move {
+        let restore: BoxFuture<'static, Result<RestoreReport, OperationError>> = Box::pin(async move {
             let _permit = permit;
             Box::pin(restore_audited(&broker, request, origin, sender, audit)).await
         });

@@ -121,7 +121,7 @@ fn all_failed(failures: &[CliError]) -> CliError {
     let first_with_hints = failures.iter().find(|failure| !failure.hints.is_empty());
     let hints = first_with_hints.map(|failure| failure.hints.clone()).unwrap_or_default();
     let default_hint = "check that the nodes are running, or set other addresses with --admin or DOHLE_ADMIN";
-    CliError::cannot_connect(HintedError { message, hints, is_unsafe: false }).or_hint(default_hint)
+    CliError::cannot_connect(HintedError { message, hints }).or_hint(default_hint)
 }
 
 #[cfg(test)]

@@ -243,11 +243,7 @@ fn report_progress(status: &SecurityStatus, reported: &mut Vec<String>, output: 
 }
 
 fn describe_awaited(AwaitedNode { node_id, reason, hint }: &AwaitedNode) -> HintedError {
-    HintedError {
-        message: format!("waiting for node {node_id}: {reason}"),
-        hints: Vec::from_iter(hint.clone()),
-        is_unsafe: false,
-    }
+    HintedError { message: format!("waiting for node {node_id}: {reason}"), hints: Vec::from_iter(hint.clone()) }
 }
 
 fn format_awaited(node: &AwaitedNode) -> String {

@@ -16,18 +16,11 @@ pub struct HintedError {
     pub message: String,
     /// What the user can do about it, without the `hint:` label.
     pub hints: Vec<String>,
-    /// Whether the operation was refused because it is not safe. A command then has its own exit status.
-    pub is_unsafe: bool,
 }
 
 impl HintedError {
     pub(crate) fn new(message: impl Into<String>) -> Self {
-        Self { message: message.into(), hints: Vec::new(), is_unsafe: false }
-    }
-
-    /// Creates the error of an operation that was refused because it is not safe.
-    pub(crate) fn refused(message: impl Into<String>) -> Self {
-        Self { is_unsafe: true, ..Self::new(message) }
+        Self { message: message.into(), hints: Vec::new() }
     }
 
     /// Converts an `io::Error`. It has hints only if it was created with a `HintedError` as its payload.

@@ -145,7 +145,7 @@ impl From<BenchError> for HintedError {
         match error {
             BenchError::Credentials(error) => error,
             BenchError::Client(cause) | BenchError::Driver(DriverError::Connect(cause)) => {
-                Self { message, hints: Vec::from_iter(cause.hint().map(str::to_owned)), is_unsafe: false }
+                Self { message, hints: Vec::from_iter(cause.hint().map(str::to_owned)) }
             }
             BenchError::Io { .. } | BenchError::Driver(_) => Self::new(message),
         }

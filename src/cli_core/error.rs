@@ -18,7 +18,7 @@ pub(crate) struct CliError {
 impl CliError {
     /// Creates an error whose exit code is only known at run time.
     pub(crate) fn new(exit: Exit, error: impl Into<HintedError>) -> Self {
-        let HintedError { message, hints, .. } = error.into();
+        let HintedError { message, hints } = error.into();
         Self { exit, message, hints }
     }
 
@@ -66,7 +66,7 @@ impl CliError {
 
 impl From<CliError> for HintedError {
     fn from(error: CliError) -> Self {
-        Self { message: error.message, hints: error.hints, is_unsafe: false }
+        Self { message: error.message, hints: error.hints }
     }
 }
 

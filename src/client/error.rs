@@ -107,6 +107,6 @@ impl ClientError {
 
 impl From<ClientError> for HintedError {
     fn from(error: ClientError) -> Self {
-        Self { message: error.to_string(), hints: Vec::from_iter(error.hint().map(str::to_owned)), is_unsafe: false }
+        Self { message: error.to_string(), hints: Vec::from_iter(error.hint().map(str::to_owned)) }
     }
 }

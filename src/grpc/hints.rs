@@ -22,7 +22,7 @@ pub(crate) fn join_hints(message: impl Display, hints: impl IntoIterator<Item = 
 pub(crate) fn split_hints(text: &str) -> HintedError {
     let mut parts = text.split(HINT_SEPARATOR).map(str::to_owned);
     let message = parts.next().unwrap_or_default();
-    HintedError { message, hints: parts.collect(), is_unsafe: false }
+    HintedError { message, hints: parts.collect() }
 }
 
 #[cfg(test)]

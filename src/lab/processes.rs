@@ -473,9 +473,7 @@ impl From<LabError> for HintedError {
         match error {
             LabError::Admin(error) | LabError::Panicked(error) => error,
             // The hints of a node that has failed apply to the lab too.
-            LabError::NodeExited { log, .. } | LabError::NotReady { log, .. } => {
-                Self { message, hints: log.hints, is_unsafe: false }
-            }
+            LabError::NodeExited { log, .. } | LabError::NotReady { log, .. } => Self { message, hints: log.hints },
             LabError::Io { .. } | LabError::Client(_) | LabError::Refused(_) => Self::new(message),
         }
     }

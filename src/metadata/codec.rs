@@ -81,7 +81,7 @@ impl MetadataError {
 
 impl From<MetadataError> for HintedError {
     fn from(error: MetadataError) -> Self {
-        Self { message: error.to_string(), hints: Vec::from_iter(error.hint().map(str::to_owned)), is_unsafe: false }
+        Self { message: error.to_string(), hints: Vec::from_iter(error.hint().map(str::to_owned)) }
     }
 }
 

@@ -130,8 +130,8 @@ impl From<StartError> for HintedError {
             StartError::LogDirs { cause }
             | StartError::Metadata { cause, .. }
             | StartError::Quorum(QuorumError::Start { cause } | QuorumError::Bootstrap { cause })
-            | StartError::ControllerStopped { cause } => Self { message, hints: cause.hints, is_unsafe: false },
-            _ => Self { message, hints: Vec::from_iter(error.hint()), is_unsafe: false },
+            | StartError::ControllerStopped { cause } => Self { message, hints: cause.hints },
+            _ => Self { message, hints: Vec::from_iter(error.hint()) },
         }
     }
 }

@@ -101,8 +101,8 @@ impl From<RecoveryError> for HintedError {
     fn from(error: RecoveryError) -> Self {
         let message = error.to_string();
         match error {
-            RecoveryError::Io { cause, .. } => Self { message, hints: cause.hints, is_unsafe: false },
-            _ => Self { message, hints: Vec::from_iter(error.hint().map(str::to_owned)), is_unsafe: false },
+            RecoveryError::Io { cause, .. } => Self { message, hints: cause.hints },
+            _ => Self { message, hints: Vec::from_iter(error.hint().map(str::to_owned)) },
         }
     }
 }

@@ -13,7 +13,6 @@ use tonic::{Request, Response, Status};
 
 use super::findings::Surveyor;
 use super::handle::NodeHandle;
-use crate::base::error::HintedError;
 use crate::base::quote::excerpt;
 use crate::grpc::admin::remote_storage_server::RemoteStorage;
 use crate::grpc::admin::{
@@ -23,15 +22,17 @@ use crate::grpc::{ResponseStream, join_hints, node_unavailable};
 use crate::metadata::remote::RemoteStore;
 use crate::remote::RemoteAccess;
 use crate::server::http_auth::{Caller, Limiter};
-use crate::server::remote::{take_store, validate_take};
+use crate::server::remote::{OperationError, take_store, validate_take};
 
 /// Requests for the status that an admin port serves at once. Each holds the figures of every tiered partition.
 const MAX_STATUS_READERS: usize = 16;
 
 /// Converts the error of a claim or a restore. Unless it was refused as unsafe, the outcome is unknown.
-pub(super) fn to_store_status(error: HintedError) -> Status {
-    let message = join_hints(error.message, error.hints);
-    if error.is_unsafe { Status::failed_precondition(message) } else { Status::unknown(message) }
+pub(super) fn to_store_status(error: OperationError) -> Status {
+    match error {
+        OperationError::Unsafe(error) => Status::failed_precondition(join_hints(error.message, error.hints)),
+        OperationError::Failed(error) => Status::unknown(join_hints(error.message, error.hints)),
+    }
 }
 
 pub(super) struct RemoteStorageService {

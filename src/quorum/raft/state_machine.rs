@@ -52,7 +52,7 @@ pub(super) struct FatalHints(Arc<Mutex<Vec<String>>>);
 impl FatalHints {
     /// Keeps the hints of an error that goes to openraft. Returns the error without them, so that none is shown twice.
     fn detach(&self, error: io::Error) -> io::Error {
-        let HintedError { message, hints, .. } = HintedError::from_io(&error);
+        let HintedError { message, hints } = HintedError::from_io(&error);
         if hints.is_empty() {
             return error;
         }
@@ -63,7 +63,7 @@ impl FatalHints {
     /// Adds the hints, if there are any, to an error that openraft has returned.
     pub(super) fn attach(&self, error: impl Display) -> HintedError {
         let hints = self.0.lock().clone();
-        HintedError { message: error.to_string(), hints, is_unsafe: false }
+        HintedError { message: error.to_string(), hints }
     }
 }
 

@@ -12,6 +12,7 @@
 mod backup;
 mod check;
 mod claims;
+mod error;
 mod keeper;
 mod kept;
 mod lost_objects;
@@ -24,6 +25,7 @@ mod take_checks;
 
 pub use backup::BackupStatus;
 pub use check::{PartitionCheck, Problem, check_partition, check_with_progress, find_unknown};
+pub use error::OperationError;
 pub use keeper::{KeeperStatus, RemoteService};
 pub(crate) use lost_objects::check_stray_objects;
 pub use restore::restore_cluster;

@@ -42,6 +42,7 @@ use self::positions::Ranges;
 use self::source::Source;
 use super::backup::contents::{Cleanup, Offsets, Protection};
 use super::backup::earlier_lists::list_needs;
+use super::error::OperationError;
 use crate::base::error::HintedError;
 use crate::base::ids::{Offset, TopicId};
 use crate::broker::Broker;
@@ -68,7 +69,7 @@ pub async fn restore_cluster(
     request: RestoreClusterRequest,
     origin: RecordOrigin,
     progress: watch::Sender<RestoreProgress>,
-) -> Result<RestoreReport, HintedError> {
+) -> Result<RestoreReport, OperationError> {
     restore_audited(broker, request, origin, progress, RestoreAudit::default()).await
 }
 
@@ -79,7 +80,7 @@ pub(crate) async fn restore_audited(
     origin: RecordOrigin,
     progress: watch::Sender<RestoreProgress>,
     audit: RestoreAudit,
-) -> Result<RestoreReport, HintedError> {
+) -> Result<RestoreReport, OperationError> {
     let end = if request.validate_only { "end of the dry run" } else { "end of the restore" };
     let attempt = audit.begin(vec![audit::on_cluster(end)]).await;
 
@@ -99,7 +100,7 @@ async fn run(
     mut target: Target<'_>,
     request: &RestoreClusterRequest,
     progress: &watch::Sender<RestoreProgress>,
-) -> Result<RestoreReport, HintedError> {
+) -> Result<RestoreReport, OperationError> {
     let begin = |step: &str| progress.send_modify(|progress| step.clone_into(&mut progress.step));
     begin("reading the backup");
     let broker = target.broker;
@@ -122,7 +123,7 @@ async fn run(
     let accepts_loss = request.accept_loss;
     report::check_offsets_known(catalog, &plan, offsets.as_deref(), accepts_loss)?;
     let mut ranges = Box::pin(find_ranges(&source, &image, &plan, offsets.as_deref(), accepts_loss)).await?;
-    report::check_gaps(catalog, offsets.as_deref(), &ranges, accepts_loss)?;
+    report::check_gaps(catalog, offsets.as_deref(), &ranges, accepts_loss).map_err(OperationError::Unsafe)?;
 
     if !request.validate_only {
         begin("copying records");
@@ -139,7 +140,7 @@ async fn run(
             }
         }
         let checked = report::check_gaps(catalog, offsets.as_deref(), &ranges, accepts_loss);
-        checked.map_err(|error| error.with_hint(MOVED_ON_HINT))?;
+        checked.map_err(|error| OperationError::Unsafe(error.with_hint(MOVED_ON_HINT)))?;
 
         // The cluster may have been locked during the copy.
         let image = target.current_image().await?;
@@ -168,9 +169,11 @@ async fn run(
         offsets = Box::pin(source.choose_offsets(&bucket, true, false)).await?;
         let image = target.current_image().await?;
         ranges = Box::pin(find_ranges(&source, &image, &plan, offsets.as_deref(), accepts_loss)).await?;
-        let checked = report::check_offsets_known(catalog, &plan, offsets.as_deref(), accepts_loss)
-            .and_then(|()| report::check_gaps(catalog, offsets.as_deref(), &ranges, accepts_loss));
-        checked.map_err(|error| error.with_context("the topics were created, but no offsets were restored"))?;
+        let context = "the topics were created, but no offsets were restored";
+        let checked = report::check_offsets_known(catalog, &plan, offsets.as_deref(), accepts_loss);
+        checked.map_err(|error| error.with_context(context))?;
+        let checked = report::check_gaps(catalog, offsets.as_deref(), &ranges, accepts_loss);
+        checked.map_err(|error| OperationError::Unsafe(error.with_context(context)))?;
 
         begin("restoring offsets");
         for position in positions::list_positions(catalog, offsets.as_deref(), &ranges) {

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use super::claims::{Role, Step, begin_generation, next_step};
+use super::error::OperationError;
 use super::lost_objects::find_lost_directory;
 use super::take_checks::check_take;
 use crate::base::error::HintedError;
@@ -199,7 +200,7 @@ struct PlannedTake {
 }
 
 /// Makes the checks of [`take_store`], and changes nothing.
-pub async fn validate_take(broker: &Broker, accepts_loss: bool) -> Result<(), HintedError> {
+pub async fn validate_take(broker: &Broker, accepts_loss: bool) -> Result<(), OperationError> {
     plan_take(broker, accepts_loss).await.map(drop)
 }
 
@@ -208,7 +209,7 @@ pub(super) fn find_access(broker: &Broker) -> Result<&Arc<RemoteAccess>, HintedE
     broker.remote().ok_or_else(no_url)
 }
 
-async fn plan_take(broker: &Broker, accepts_loss: bool) -> Result<PlannedTake, HintedError> {
+async fn plan_take(broker: &Broker, accepts_loss: bool) -> Result<PlannedTake, OperationError> {
     let bucket = find_access(broker)?.bucket()?;
     let owner = bucket.read_owner().await?;
     let image = broker.image();
@@ -231,7 +232,7 @@ async fn plan_take(broker: &Broker, accepts_loss: bool) -> Result<PlannedTake, H
 /// Makes this cluster the sole owner of its directory, on an operator's word that no other cluster needs it (T8). The
 /// cluster then deletes unused objects even if it has inherited them. The function also replaces a marker or claims
 /// that were deleted. It may be repeated after any failure.
-pub async fn take_store(broker: &Broker, accepts_loss: bool) -> Result<(), HintedError> {
+pub async fn take_store(broker: &Broker, accepts_loss: bool) -> Result<(), OperationError> {
     // Compete for the next number first. If this cluster wins it, no existing copy can win before the claim below. If
     // it loses, the controller knows that the directory was foreign, so the other cluster's backup is not trusted.
     let is_foreign = find_store(&broker.image())?.ownership == Ownership::Foreign;
@@ -243,8 +244,8 @@ pub async fn take_store(broker: &Broker, accepts_loss: bool) -> Result<(), Hinte
     let PlannedTake { bucket, number, has_marker, has_unnoticed_loss, takeover } =
         plan_take(broker, accepts_loss).await?;
     if has_unnoticed_loss {
-        return Err(HintedError::new("the store has a claim that this node's metadata does not have yet")
-            .with_hint("run `dohle remote claim` again"));
+        let error = HintedError::new("the store has a claim that this node's metadata does not have yet");
+        return Err(error.with_hint("run `dohle remote claim` again").into());
     }
     if !has_marker {
         bucket.put(MARKER_KEY, OWNER_TEXT.into()).await?;
@@ -267,8 +268,8 @@ pub async fn take_store(broker: &Broker, accepts_loss: bool) -> Result<(), Hinte
     if has_won {
         return Ok(());
     }
-    Err(HintedError::new("the claim was not confirmed, so another cluster may be claiming the directory too")
-        .with_hint("stop the other cluster, then run `dohle remote claim` again"))
+    let error = HintedError::new("the claim was not confirmed, so another cluster may be claiming the directory too");
+    Err(error.with_hint("stop the other cluster, then run `dohle remote claim` again").into())
 }
 
 fn find_store(image: &Image) -> Result<&RemoteStore, HintedError> {

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::backup::contents::EarlierList;
 use super::backup::earlier_lists::OldestLists;
 use super::check::{check_partition, find_unknown};
+use super::error::OperationError;
 use super::kept::KeptObjects;
 use super::lost_objects::find_lost_directory;
 use super::sweep::{Backlog, Planner, Sweep};
@@ -407,7 +408,11 @@ async fn try_claim(fixture: &Fixture, log: Option<RemoteLog>, accepts_loss: bool
     }
     let owner = fixture.bucket.read_owner().await.unwrap();
     let checked = check_take(&fixture.bucket, &image, &owned_store().surrendered(), &owner, accepts_loss).await;
-    checked.err().map(|error| error.message).unwrap_or_default()
+    match checked {
+        Ok(()) => String::new(),
+        Err(OperationError::Unsafe(error)) => error.message,
+        Err(OperationError::Failed(error)) => panic!("the checks have failed: {error}"),
+    }
 }
 
 #[tokio::test]

@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 
 use super::check::is_known_topic;
 use super::claims::sees_directory;
+use super::error::OperationError;
 use super::sweep::MAX_DIRECTORIES;
 use crate::base::error::HintedError;
 use crate::base::ids::{PartitionIndex, TopicId};
@@ -34,7 +35,7 @@ pub(super) async fn check_take(
     store: &RemoteStore,
     owner: &OwnerObjects,
     accepts_loss: bool,
-) -> Result<(), HintedError> {
+) -> Result<(), OperationError> {
     let has_lost = store.ownership == Ownership::Foreign || store.is_outbid(&owner.claims);
     if sees_directory(store, owner) && !has_lost {
         return Ok(()); // no other cluster has written or deleted anything
@@ -47,10 +48,9 @@ pub(super) async fn check_take(
     }
     if let Some(partition) = Box::pin(find_missing_list(bucket, image)).await? {
         let message = format!("the store lacks the remote records of {partition}, or has replaced their segment list");
-        let error = HintedError::refused(message);
         let escape = "if the objects are lost for good, delete the topic or switch its tiering off";
         let hints = if is_right_directory { [RECOVERY_HINT, LOSS_HINT] } else { [URL_HINT, escape] };
-        return Err(error.with_hint(hints[0]).with_hint(hints[1]));
+        return Err(refuse(message, hints));
     }
     if accepts_loss {
         return Ok(());
@@ -59,12 +59,16 @@ pub(super) async fn check_take(
     // A new marker in an empty directory would end the leaders' search for the segment lists that they have lost.
     if !owner.has_marker && image.remote().logs().any(|(_, _, log)| log.is_recovered) {
         let message = "the store has no marker, so the uploads that the recovered metadata lacks cannot be found";
-        return Err(HintedError::refused(message).with_hint(URL_HINT).with_hint(LOSS_HINT));
+        return Err(refuse(message, [URL_HINT, LOSS_HINT]));
     }
     let Some((topic, index)) = Box::pin(find_newer_list(bucket, image, store)).await? else { return Ok(()) };
     let name = image.topics().get(topic).map_or_else(|| topic.to_string(), |topic| topic.name.to_string());
     let message = format!("the store has uploads of {name}-{index} that this cluster lacks, and would delete");
-    Err(HintedError::refused(message).with_hint(RECOVERY_HINT).with_hint(LOSS_HINT))
+    Err(refuse(message, [RECOVERY_HINT, LOSS_HINT]))
+}
+
+fn refuse(message: impl Into<String>, hints: [&str; 2]) -> OperationError {
+    OperationError::Unsafe(HintedError::new(message).with_hint(hints[0]).with_hint(hints[1]))
 }
 
 /// Returns the name of a partition that has remote records, but whose segment list is not in the store.

@@ -74,7 +74,7 @@ pub(super) fn check_gaps(
     let Some(list) = list_first(&gaps).filter(|_| !accepts_loss) else { return Ok(()) };
     let message =
         format!("groups would skip deleted input that cannot be restored, and whose output may be lost: {list}");
-    Err(HintedError::refused(message)
+    Err(HintedError::new(message)
         .with_hint("to continue without that input, add --accept-loss; with --dry-run, that shows the whole report"))
 }
 
