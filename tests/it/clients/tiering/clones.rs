@@ -12,6 +12,7 @@ use crate::clients::findings::run;
 use crate::clients::mirroring::topics::trim;
 use crate::cluster::Cluster;
 use crate::health::dohle;
+use crate::mounts;
 use crate::process::poll_until;
 
 /// Creates two directories that a node cannot distinguish by their creation times, which it reads in milliseconds.
@@ -84,6 +85,10 @@ fn recover(cluster: &Cluster) {
 
 #[test]
 fn a_clone_that_runs_alone_cannot_damage_the_original() {
+    let test = "clients::tiering::clones::a_clone_that_runs_alone_cannot_damage_the_original";
+    if !mounts::enter_known_place(test) {
+        return;
+    }
     let store = Store::new();
     let Twins { mut original, mut clone, topic, inherited } = Twins::start(&store);
     let data = store.list_with("log");
@@ -210,4 +215,29 @@ fn inherited_objects_are_deleted_after_a_claim() {
     store.wait_for_segments(1);
     wait_for_status(&twins.clone, "nothing is kept", |status| status["keeps_inherited"] == false);
     twins.topic.copy_in(&twins.clone).wait_for_start(10);
+}
+
+#[test]
+fn a_restart_in_an_unknown_place_counts_as_a_reboot() {
+    if !mounts::enter_unknown_place("clients::tiering::clones::a_restart_in_an_unknown_place_counts_as_a_reboot") {
+        return;
+    }
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    Topic::create_tiered(&cluster, 3);
+    store.wait_for_segments(2);
+    let data = store.list_with("log");
+
+    // A clone could replace the volume at this point, and the node would see no difference.
+    cluster.stop(1);
+    cluster.restart(1);
+    wait_for_status(&cluster, "the cluster owns the directory, but keeps what it has inherited", |status| {
+        status["ownership"] == "sole" && status["keeps_inherited"] == true
+    });
+    trim(&cluster, JOBS, 10);
+    wait_for_status(&cluster, "unused records are kept", |status| status["kept_bytes"].as_u64() > Some(0));
+    assert_eq!(store.list_with("log"), data);
+
+    claim(&cluster, "remote claim --yes");
+    store.wait_for_segments(1);
 }

@@ -15,6 +15,7 @@ use crate::clients::findings::run;
 use crate::clients::mirroring::topics::trim;
 use crate::cluster::Cluster;
 use crate::health::{dohle, json_at, wait_for_sample};
+use crate::mounts;
 use crate::process::poll_until;
 
 /// An object that a test has damaged, with its original contents.
@@ -144,6 +145,10 @@ fn wait_for_ownership(cluster: &Cluster, ownership: &str) {
 
 #[test]
 fn a_cluster_on_a_copy_of_the_disks_cannot_damage_the_original() {
+    let test = "clients::tiering::faults::a_cluster_on_a_copy_of_the_disks_cannot_damage_the_original";
+    if !mounts::enter_known_place(test) {
+        return;
+    }
     let store = Store::new();
     let mut original = store.start_node(&[]);
     let mut topic = Topic::create_tiered(&original, 3);

@@ -14,6 +14,7 @@ use crate::clients::{create_topic, try_create_topic};
 use crate::cluster::Cluster;
 use crate::kafka_api::wire::now;
 use crate::kafka_api::{SET, TOPIC, WireClient, alter, change};
+use crate::mounts;
 use crate::process::poll_until;
 
 #[track_caller]
@@ -82,6 +83,10 @@ fn check_switching_off_and_on(cluster: &Cluster, store: &Store, topic: &mut Topi
 
 #[test]
 fn remote_records_stay_until_retention_or_an_operator_deletes_them() {
+    let test = "clients::tiering::lifecycle::remote_records_stay_until_retention_or_an_operator_deletes_them";
+    if !mounts::enter_known_place(test) {
+        return;
+    }
     let store = Store::new();
     let mut cluster = store.start_node(&[]);
     let mut topic = check_switching_on(&cluster, &store);
