@@ -67,8 +67,9 @@ Examples:
 First stop every other cluster that was started from a copy of this one's disks. This cluster will delete the objects
 that only those clusters use.
 
-After all brokers have rebooted or moved at once, a cluster cannot prove that it is not a clone, and keeps the objects
-that it has inherited. Run this command to confirm that no other copy of the cluster needs them.
+After all brokers have rebooted, moved or restarted on unrecognized volumes at once, a cluster cannot prove that it is
+not a clone, and keeps the objects that it has inherited. Run this command to confirm that no other copy of the cluster
+needs them.
 
 Examples:
   dohle remote claim --dry-run

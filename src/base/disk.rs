@@ -71,7 +71,7 @@ pub trait Disk: Send + Sync + 'static {
         None
     }
 
-    /// Returns where a directory is, or `None` if that cannot be found out.
+    /// Returns where a directory is, or `None` if nothing would distinguish it from a clone that replaces it.
     fn locate(&self, _dir: &Path) -> Option<DirectoryPlace> {
         None
     }

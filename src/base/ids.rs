@@ -179,8 +179,8 @@ pub struct DirectoryPlace {
     pub boot: Uuid,
     pub device: u64,
     pub inode: u64,
-    /// Distinguishes the volumes that have had this device number. A clone that is attached after its original was
-    /// detached often gets the same one.
+    /// Stays the same only while the file system stays mounted. The device number is not enough, because a clone that
+    /// is mounted after its original was unmounted often gets the same one.
     pub volume: u64,
 }
 

@@ -14,6 +14,7 @@ use rustix::io::{Errno, ReadWriteFlags};
 use rustix::process::{Resource, getrlimit};
 use tracing::info;
 
+use super::volume::{self, TMPFS};
 use crate::base::clock::WallMillis;
 use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
 use crate::base::ids::{DirectoryPlace, Uuid};
@@ -21,11 +22,7 @@ use crate::base::ids::{DirectoryPlace, Uuid};
 /// The file in which Linux exposes the id of the current boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The directory in which Linux has a link for each block device, named after its major and minor number.
-const BLOCK_DEVICES: &str = "/sys/dev/block";
-
-/// The `statfs` magic numbers of in-memory file systems (linux/magic.h).
-const TMPFS: u32 = 0x0102_1994;
+/// The `statfs` magic number of ramfs (linux/magic.h).
 const RAMFS: u32 = 0x8584_58f6;
 
 #[derive(Default)]
@@ -124,27 +121,18 @@ impl Disk for SystemDisk {
     }
 
     fn locate(&self, dir: &Path) -> Option<DirectoryPlace> {
+        // Only the creation time distinguishes a directory from a deleted one that has had the same inode.
+        self.created_at(dir)?;
+
         let metadata = fs::metadata(dir).ok()?;
         let device = metadata.dev();
-
-        // A file system without a block device has no sequence number. ZFS and Btrfs give a clone another id instead.
-        let file_system = rustix::fs::statvfs(dir).ok()?.f_fsid;
-        let volume = read_disk_sequence(Path::new(BLOCK_DEVICES), device).unwrap_or(file_system);
+        let volume = volume::identify(dir, device)?;
         Some(DirectoryPlace { boot: self.boot_id().ok()?.0, device, inode: metadata.ino(), volume })
     }
 
     fn max_open_files(&self) -> Option<usize> {
         getrlimit(Resource::Nofile).current?.try_into().ok()
     }
-}
-
-/// Returns the number that Linux 5.15 and later gives a disk when it is attached, and never reuses until a reboot.
-fn read_disk_sequence(block_devices: &Path, device: u64) -> Option<u64> {
-    let link = block_devices.join(format!("{}:{}", rustix::fs::major(device), rustix::fs::minor(device)));
-
-    // The directory of a partition is inside that of its disk.
-    let text = fs::read_to_string(link.join("diskseq")).or_else(|_| fs::read_to_string(link.join("../diskseq")));
-    text.ok()?.trim().parse().ok()
 }
 
 /// Leaves out the free blocks that are reserved for root, as `df` does for its percentage. They would count as used.
@@ -297,16 +285,8 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_and_its_partitions_have_the_sequence_number_of_its_attachment() {
-        let dir = tempfile::tempdir().unwrap();
-        let devices = dir.path();
-        fs::create_dir_all(devices.join("sda/sda1")).unwrap();
-        fs::write(devices.join("sda/diskseq"), "27\n").unwrap();
-        std::os::unix::fs::symlink("sda", devices.join("8:0")).unwrap();
-        std::os::unix::fs::symlink("sda/sda1", devices.join("8:1")).unwrap();
-
-        let sequences = [0, 1, 2].map(|minor| read_disk_sequence(devices, rustix::fs::makedev(8, minor)));
-        assert_eq!(sequences, [Some(27), Some(27), None]);
+    fn a_directory_on_an_unsupported_file_system_has_no_place() {
+        assert_eq!(SystemDisk::default().locate(Path::new("/proc")), None);
     }
 
     #[test]

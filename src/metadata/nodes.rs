@@ -83,7 +83,7 @@ pub struct Registration {
     /// `dohle.remote.url` reports it, and only if its file system records it.
     pub directory_created_at: Option<WallMillis>,
     /// Where the data directory is, which differs even in a clone of its volume (T8). Only a node with
-    /// `dohle.remote.url` reports it.
+    /// `dohle.remote.url` reports it, and only if the operating system offers evidence of that difference.
     pub place: Option<DirectoryPlace>,
 }
 

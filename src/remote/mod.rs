@@ -68,8 +68,10 @@
 //!   to leave its notice.
 //!
 //!   A claim proves *continuity* if a broker is running that is known to belong to the cluster: it has run together
-//!   with another such broker, and has since restarted only in the same place, if at all. A cluster that starts from
-//!   copied files without such a broker, or from recovered metadata, acts as if it had lost.
+//!   with another such broker, and has since restarted only in the same place, if at all. That takes positive evidence
+//!   that its file system has stayed mounted (`host/volume.rs`). Without it, the place is *unknown*, and a restart
+//!   counts as a reboot. A cluster that starts from copied files without such a broker, or from recovered metadata,
+//!   acts as if it had lost.
 //!
 //!   Each segment list records the number of its writer's claim. Before an operator claims a foreign directory, the
 //!   cluster writes a *takeover*, which names its current lists and is never deleted. No leader adopts another list

@@ -314,8 +314,9 @@ fn log_inheritance(directory: &str) {
     warn!(
         event = "remote.objects_inherited",
         directory,
-        "all brokers rebooted or moved at once, so this cluster may be a clone, and keeps the older objects in the \
-         store. If no other copy of this cluster is needed, run `dohle remote claim`"
+        "all brokers rebooted, moved or restarted on unrecognized volumes at once, so this cluster may be a clone, and \
+         keeps the older objects in the store. If no other copy of this cluster is needed, run \
+         `dohle remote claim`"
     );
 }
 
