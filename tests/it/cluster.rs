@@ -68,7 +68,7 @@ impl Node {
 
 impl Cluster {
     /// Starts a cluster of `size` nodes, and waits until all of them serve clients and list each other. `{data}` in a
-    /// setting is replaced by the node's data directory.
+    /// setting is replaced by the node's data directory, and `{kafka}` and `{peer}` by its addresses.
     pub fn start(size: usize, settings: &[&str]) -> Self {
         harness::setup("start a cluster", || Self::start_with(size, settings, |_, _| {}))
     }
@@ -294,6 +294,7 @@ impl Cluster {
             }
         }
         for setting in self.settings.iter().chain(&node.settings) {
+            let setting = setting.replace("{kafka}", &node.kafka).replace("{peer}", &node.peer);
             command.args(["--set", &setting.replace("{data}", directory.to_str().unwrap())]);
         }
         let name = format!("{} {id}", if self.program.is_some() { "Kafka" } else { "node" });

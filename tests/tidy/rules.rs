@@ -109,6 +109,11 @@ const EXEMPTIONS: &[Exemption] = &[
         word: "#[ignore",
         reason: "`.ci/nightly mirror` runs these tests",
     },
+    Exemption {
+        path: "tests/it/clients/mirroring/secured_kafka.rs",
+        word: "#[ignore",
+        reason: "`.ci/nightly mirror` runs this test",
+    },
     Exemption { path: "tests/it/security/rotation.rs", word: "sleep(", reason: "paces a producer" },
     Exemption { path: "tests/it/quorum.rs", word: "sleep(", reason: "the injected fault is a stalled thread" },
     Exemption { path: "tests/it/feed.rs", word: "sleep(", reason: "the injected fault is a slow controller" },

@@ -17,7 +17,7 @@ fn prepare_source(source: &Cluster) {
     let script = format!(
         "echo {PASSWORD} | dohle user create mirror --password-stdin --client-properties mirror.properties
          dohle acl grant mirror --operation read,describe-configs --topic '*'
-         dohle acl grant mirror --operation describe --group '*'
+         dohle acl grant mirror --operation describe --group '*' --transactional-id '*'
          dohle acl grant mirror --operation describe --cluster
          dohle acl grant alice --operation read --topic orders
          dohle topic create orders

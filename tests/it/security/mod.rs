@@ -30,7 +30,7 @@ mod revocation;
 mod rollback;
 mod rotation;
 mod sasl;
-mod secrets;
+pub mod secrets;
 mod tls;
 mod validate;
 mod waiting_requests;

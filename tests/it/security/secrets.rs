@@ -22,14 +22,14 @@ use super::sasl::{bearer, key_set, plain, token};
 use super::tls::{TlsClient, trusting};
 
 /// Every password that the test chooses contains this text.
-pub(super) const PASSWORD: &str = "hunter2-hunter2";
+pub const PASSWORD: &str = "hunter2-hunter2";
 pub(super) const JAAS: &str =
     "org.apache.kafka.common.security.plain.PlainLoginModule required user_dave=\"hunter2-hunter2\";";
 const BROKER: i8 = 4;
 
 /// The texts to search for, each with a description.
 #[derive(Default)]
-pub(super) struct Secrets(Vec<(String, String)>);
+pub struct Secrets(Vec<(String, String)>);
 
 impl Secrets {
     /// Adds a secret in each form in which code might print it.

@@ -43,6 +43,10 @@ const INPUTS_PER_STEP: usize = 200;
 const ABORTED_INPUTS: Range<usize> = 1_000_000..1_000_050;
 
 fn start_kafka(nodes: usize) -> Cluster {
+    start_kafka_with(nodes, &[])
+}
+
+pub(super) fn start_kafka_with(nodes: usize, more_settings: &[&str]) -> Cluster {
     install_client("kafka-tools.sh");
     let own_settings = [
         // A broker that was killed can register again only after its session has expired.
@@ -50,7 +54,8 @@ fn start_kafka(nodes: usize) -> Cluster {
         // The last broker to stop would wait for minutes, because the controllers no longer have a majority.
         "controlled.shutdown.enable=false",
     ];
-    Cluster::start_program_with(client_path("kafka-server.sh"), nodes, &[&SETTINGS[..], &own_settings].concat())
+    let settings = [&SETTINGS[..], &own_settings[..], more_settings].concat();
+    Cluster::start_program_with(client_path("kafka-server.sh"), nodes, &settings)
 }
 
 /// The numbers that have been produced for the Kafka Streams application.

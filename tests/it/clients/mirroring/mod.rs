@@ -7,10 +7,11 @@
 //! - `rate_limit.rs`: the size, the progress and the lag of a first copy that is held back.
 //! - `stale_metadata.rs`: a broker that cannot know whether its mirror has been promoted.
 //! - `from_kafka.rs`: Apache Kafka as the source, and the offline route through `dohle stray adopt`.
+//! - `secured_kafka.rs`: Apache Kafka with TLS, logins and ACLs as the source.
 //! - `topics.rs`: fills and reads topics through Kafka's protocol, so that it works with both programs.
 //! - `link.rs`: a proxy in front of the source, which can be cut or slow, and can alter or withhold batches.
 //!
-//! The test of a source with TLS, logins and ACLs is in `security/mirroring.rs`.
+//! The test of a Dohle source with TLS, logins and ACLs is in `security/mirroring.rs`.
 
 mod bad_source;
 mod dead_letters;
@@ -18,6 +19,7 @@ mod from_kafka;
 mod link;
 mod local_loss;
 mod rate_limit;
+mod secured_kafka;
 mod stale_metadata;
 mod standby;
 pub(super) mod topics;
