@@ -89,7 +89,10 @@ async fn survey_source(world: &World, image: &Image, spec: &MirrorSpec) -> Resul
     let topic_matcher = NameMatcher::new(&spec.topics)?;
     let group_matcher = NameMatcher::new(&spec.groups)?;
     let source = connect(world, spec)?;
-    let brokers = list_brokers(&source).await?;
+    // A listener that expects another protocol, or a client certificate, closes the connection without a clear reason.
+    let hint = "check the address, and that --source-config has the source's security.protocol, its CA, and a valid \
+                password or client certificate";
+    let brokers = list_brokers(&source).await.map_err(|error| error.or_hint(hint))?;
     let (_, connection) = dial_any(&source, &brokers).await?;
     check_version(&connection).await?;
     let catalog = read_catalog(&connection, &|name: &str| topic_matcher.matches(name)).await?;
