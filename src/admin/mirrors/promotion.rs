@@ -295,8 +295,12 @@ fn check_ends(image: &Image, topics: &[TopicId], checked: &[CheckedEnd], demoted
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::mirror_status::LeaderReport;
     use crate::admin::mirror_status::tests::{Change, Fixture, ORDERS, SOURCE_ORDERS};
     use crate::base::clock::WallMillis;
+    use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, PartitionIndex, Uuid};
+    use crate::metadata::MetadataRecord;
+    use crate::metadata::partitions::{Partition, PartitionState};
 
     #[test]
     fn only_a_forced_promotion_takes_paused_or_demoting_topics() {
@@ -340,6 +344,27 @@ mod tests {
         // The records and the offsets of a demoted topic are this cluster's own.
         fixture.link(MirrorPhase::Demoting);
         assert_eq!(find(&fixture), None);
+    }
+
+    #[test]
+    fn a_forced_promotion_needs_the_leaders_that_store_the_copied_offsets() {
+        for name in ["__consumer_offsets", "__share_group_state"] {
+            let mut fixture = Fixture::new();
+            let topic = TopicId(Uuid([4; 16]));
+            let first = PartitionIndex(0);
+            let partitions = vec![Partition { replicas: [NodeId(1)].into(), state: PartitionState::default() }];
+            fixture.image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: name.to_owned() });
+            fixture.image.apply(MetadataIndex(1), &MetadataRecord::PartitionsCreated { topic, first, partitions });
+            let find = |fixture: &Fixture| find_silent_partition(&fixture.image, &[ORDERS], &fixture.observation);
+            assert_eq!(find(&fixture), Some(format!("{name}-0")));
+
+            fixture.link(MirrorPhase::Demoting);
+            assert_eq!(find(&fixture), None, "no offsets of a demoted topic were copied");
+
+            fixture.link(MirrorPhase::Copying);
+            fixture.observation.leaders.insert((topic, first, LeaderEpoch(0)), LeaderReport::default());
+            assert_eq!(find(&fixture), None);
+        }
     }
 
     #[test]

@@ -162,6 +162,25 @@ fn each_election_without_an_intact_log_sets_a_new_mark() {
 }
 
 #[test]
+fn a_loss_of_copied_offsets_marks_the_mirror_until_its_copies_are_promoted() {
+    for name in ["__consumer_offsets", "__share_group_state"] {
+        let mut site = Site::new();
+        let offsets = site.create_local(name);
+        restart(&mut site, offsets, LogState::Intact);
+        assert_eq!(find_loss(&site), None, "{name}");
+
+        restart(&mut site, offsets, LogState::MaybeTruncated);
+        let message = site.world.run(&site.force(&[site.orders], true)).1.unwrap_err().message;
+        assert!(message.contains(&format!("records of topic {name}")), "{message}");
+
+        site.repeat(&clear(&site));
+        site.repeat(&site.force(&[site.orders], false));
+        restart(&mut site, offsets, LogState::Truncated);
+        assert_eq!(find_loss(&site), None, "{name}");
+    }
+}
+
+#[test]
 fn a_filter_that_may_select_more_topics_marks_the_mirror() {
     let select = |site: &mut Site, [include, exclude]: [&str; 2]| {
         let split = |patterns: &str| patterns.split_whitespace().map(str::to_owned).collect::<Vec<String>>();

@@ -5,7 +5,7 @@ use std::fs;
 use serde_json::{Value, json};
 
 use super::link::Link;
-use super::topics::{ORDERS, append, assert_read_only, commit, read_commit, read_logs, wait_for_copy};
+use super::topics::{ORDERS, append, assert_read_only, commit, read_commit, read_logs, topic_id, wait_for_copy};
 use super::{SETTINGS, promote_with, run, run_mirror, wait_for_status, wait_until_caught_up};
 use crate::clients::create_topic;
 use crate::cluster::Cluster;
@@ -14,6 +14,7 @@ use crate::process::poll_until;
 const GROUP: &str = "billing";
 /// The topic in which the group has written its results for `ORDERS`.
 const INVOICES: &str = "invoices";
+const OFFSETS: &str = "__consumer_offsets";
 const REFUSED: i32 = 5;
 
 #[test]
@@ -86,7 +87,9 @@ fn a_forced_promotion_waits_for_the_leaders_and_needs_no_consent_once_killed_nod
     target.wait_all_ready();
 
     // The elections mark the mirror, so the wait for the end of the mark must begin after them.
-    read_logs(&target, ORDERS);
+    for topic in [ORDERS, OFFSETS] {
+        topic_id(&target, topic);
+    }
     wait_until_caught_up(&target);
     source.kill(1);
     promote_with(&target, 2, "--force --yes");
@@ -133,6 +136,45 @@ fn a_forced_promotion_is_refused_after_a_volume_has_lost_its_cache_without_a_reb
     // Any crash of a single node leads here, so the node must count as ready in spite of the mark.
     target.wait_ready(1);
     promote_with(&target, 1, "--force --accept-loss --yes");
+}
+
+#[test]
+fn a_forced_promotion_is_refused_until_lost_offsets_have_been_copied_again() {
+    let source = Cluster::start(1, &SETTINGS);
+    let mut target = Cluster::start(1, &SETTINGS);
+    for topic in [ORDERS, INVOICES] {
+        create_topic(&source.client(), topic, (1, 1), &[]);
+        append(&source, topic, "first");
+    }
+    commit(&source, GROUP, INVOICES, 1);
+    let link = Link::start(source.kafka(1));
+    run_mirror(&target, "create", &format!("--from {}", link.address())).ok();
+    wait_until_caught_up(&target);
+
+    // The first offset has made sure that the group's partition has a segment.
+    let directories = [0, 1, 2].map(|index| target.partition_dir(1, &format!("{OFFSETS}-{index}")));
+    let segments = directories.iter().map(|directory| directory.join("00000000000000000000.log"));
+    let paths = segments.filter(|path| path.exists()).chain([directories[0].with_file_name("checkpoint")]);
+    let older_files: Vec<_> = paths.map(|path| (fs::read(&path).unwrap(), path)).collect();
+    commit(&source, GROUP, ORDERS, 1);
+    poll_until("the offset is copied", || read_commit(&target, GROUP, ORDERS, 0), |offset| *offset == 1);
+
+    target.kill(1);
+    for (content, path) in older_files {
+        fs::write(path, content).unwrap();
+    }
+    link.cut();
+    target.restart(1);
+    assert_eq!(read_commit(&target, GROUP, ORDERS, 0), -1, "the offset should be lost");
+
+    let reason = format!("of topics {OFFSETS}");
+    let attempt = || run_mirror(&target, "promote", "--force --yes");
+    let outcome = poll_until("the promotion is checked", attempt, |it| it.code == Some(0) || it.err.contains(&reason));
+    outcome.assert_fails(REFUSED, &reason);
+
+    link.restore();
+    promote_with(&target, 1, "--force --yes");
+    assert_eq!(read_commit(&target, GROUP, ORDERS, 0), 1);
 }
 
 #[test]
