@@ -13,6 +13,9 @@
 //! processes of all replicas were killed. It seldom loses a record, but a volume can lose its cache without a sign. A
 //! replica cannot lead after a restart without that rule, because its registration removes it from the ISR.
 //!
+//! The same goes for the topics that store the copied offsets. A group that has lost its offset may start at the end of
+//! its input. Every checkpoint sends all offsets, so the one that clears the mark also restores them.
+//!
 //! The output is also missing if the earlier checkpoints have left its topic out, so the mirror is marked when such a
 //! topic joins it. A topic that is new at the source has no output for them. One that the source has hidden from the
 //! mirror looks the same as a new one.
@@ -31,7 +34,7 @@ use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorPhase, MirrorRecord};
 use crate::metadata::partitions::PartitionState;
 use crate::metadata::{Image, MetadataRecord};
 
-/// Marks the mirrors whose copies may have lost records by what the draft has changed since `before`.
+/// Marks the mirrors that may have lost copied records or offsets by what the draft has changed since `before`.
 pub(super) fn mark(draft: &mut Draft<'_>, before: &Image) {
     if before.mirrors().is_empty() || Mutant::LocalLossForgotten.is_enabled() {
         return;
@@ -39,6 +42,13 @@ pub(super) fn mark(draft: &mut Draft<'_>, before: &Image) {
     let after = draft.image().mirrors().clone();
     let mut damaged: BTreeMap<MirrorId, BTreeSet<Arc<str>>> = BTreeMap::new();
     for topic in draft.records().iter().filter_map(|record| find_damaged(before, record)) {
+        if let Some(offsets) = before.offset_topics().find(|offsets| offsets.id == topic) {
+            let has_copy = |id: MirrorId| before.mirrors().topics_of(id).any(|(_, link)| link.awaits_promotion());
+            for mirror in after.iter().filter(|mirror| !mirror.is_promoted && has_copy(mirror.id)) {
+                damaged.entry(mirror.id).or_default().insert(Arc::clone(&offsets.name));
+            }
+        }
+
         // A topic that the command has only just created has lost nothing. A purged one has no link any more, and a
         // restored one may have left its mirror.
         let Some(old_link) = before.mirrors().topic(topic) else { continue };
@@ -142,8 +152,8 @@ pub(super) fn check_promotion(
         ""
     };
     Err(RejectionCode::PolicyViolation.because(format!(
-        "mirror {name} was not promoted, because {loss}, and the mirror has not caught up since. {crashing}Any group \
-         offsets that the mirror has copied may stand for that output, so an application could skip input. \
+        "mirror {name} was not promoted, because {loss}, and the mirror has not caught up since. {crashing}The copied \
+         group offsets may be incomplete, or stand for missing output, so an application could skip input. \
          {restoring}{waiting}To promote now, use `--force --accept-loss`, and then move the groups back with `dohle \
          group reset`."
     )))

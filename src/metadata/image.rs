@@ -21,7 +21,7 @@ use super::topics::{INTERNAL_TOPICS, Topic, Topics};
 use super::users::Users;
 use super::{StateHash, size};
 use crate::base::ids::{ClusterId, ControllerEpoch, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId};
-use crate::config::internal_topics::{InternalTopic, SCHEMAS};
+use crate::config::internal_topics::{CONSUMER_OFFSETS, InternalTopic, SCHEMAS, SHARE_GROUP_STATE};
 
 /// An immutable view of all cluster metadata as of one log index.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -141,6 +141,11 @@ impl Image {
     /// Returns a mirror's topics that exist here. A deleted topic keeps its link while it can be restored.
     pub(crate) fn mirrored_topics(&self, mirror: MirrorId) -> impl Iterator<Item = (&Topic, &MirroredTopic)> {
         self.mirrors().topics_of(mirror).filter_map(move |(id, link)| Some((self.topics().get(id)?, link)))
+    }
+
+    /// Returns the internal topics in which mirrors store the offsets that they have copied.
+    pub(crate) fn offset_topics(&self) -> impl Iterator<Item = &Topic> {
+        [CONSUMER_OFFSETS.name, SHARE_GROUP_STATE.name].into_iter().filter_map(move |name| self.topics().named(name))
     }
 
     /// Returns whether the topic with this name has yet to be promoted. Only an operator may delete such a topic,

@@ -83,7 +83,8 @@ pub struct Mirror {
 pub struct LocalLoss {
     /// The index of the latest event, which identifies the mark.
     pub index: MetadataIndex,
-    /// The names of the topics that may have lost records. A topic that has only joined the mirror is not listed.
+    /// The names of the copies, and of the topics with their offsets, that may have lost records. A topic that has only
+    /// joined the mirror is not listed.
     pub topics: BTreeSet<Arc<str>>,
     /// Whether `topics` has left any out.
     pub has_more_topics: bool,

@@ -109,12 +109,12 @@ impl Observer {
         observation
     }
 
-    /// Returns the leaders of the mirror's partitions, and this node's broker for its counter of copied bytes.
+    /// Returns the leaders of the mirror's copies and offsets, and this node's broker for its counter of copied bytes.
     fn list_brokers(&self, mirror: &Mirror) -> BTreeSet<NodeId> {
         let image = &self.image;
         let mut brokers = BTreeSet::new();
         brokers.extend(image.nodes().get(self.own_id).filter(|node| node.is_broker()).map(|node| node.id));
-        for (topic, _) in image.mirrored_topics(mirror.id) {
+        for topic in image.mirrored_topics(mirror.id).map(|(topic, _)| topic).chain(image.offset_topics()) {
             brokers.extend(topic.partitions().filter_map(|(_, partition)| partition.state.leader));
         }
         brokers

@@ -1,7 +1,7 @@
 //! Decides which topics a promotion covers, and whether a planned one may go ahead (M7).
 //!
 //! The mirror's coordinator compares both clusters, because it alone copies the group offsets. A forced promotion needs
-//! only the metadata and the leaders here, so it works while the source and the coordinator are down.
+//! only the metadata and the leaders here, so it works while the source is down.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -106,7 +106,7 @@ pub(super) async fn prepare(
     Ok(Promotion { command: Some(command), topics: selection.names, warnings })
 }
 
-/// Fails unless every partition of the copies among `topics` has a leader that responds.
+/// Fails unless the copies among `topics`, and the topics that store their offsets, have leaders that respond.
 ///
 /// A loss marks the mirror only at the next election, which could follow the promotion. A leader that responds has all
 /// committed records, so any loss without a mark happens after this check, as it could to any other topic.
@@ -139,10 +139,15 @@ async fn wait_for_leaders(
     }
 }
 
-/// Returns the name of a partition that is being copied, and whose current leader has not reported.
+/// Returns the name of a partition that stores copied records or offsets, and whose current leader has not reported.
 fn find_silent_partition(image: &Image, topics: &[TopicId], observation: &Observation) -> Option<String> {
     let is_copy = |id: TopicId| image.mirrors().topic(id).is_some_and(|link| link.phase == MirrorPhase::Copying);
-    for topic in topics.iter().filter_map(|id| image.topics().get(*id)).filter(|topic| is_copy(topic.id)) {
+    let mut needed: Vec<_> =
+        topics.iter().filter(|id| is_copy(**id)).filter_map(|id| image.topics().get(*id)).collect();
+    if !needed.is_empty() {
+        needed.extend(image.offset_topics());
+    }
+    for topic in needed {
         for (index, partition) in topic.partitions() {
             if !observation.leaders.contains_key(&(topic.id, index, partition.state.leader_epoch)) {
                 return Some(format!("{}-{index}", topic.name));

@@ -322,7 +322,7 @@ fn format_local_loss(status: &MirrorStatus, loss: &MirrorLoss) -> String {
     } else {
         "until the mirror has caught up again, a forced promotion needs --accept-loss"
     };
-    format!("warning: {problem}, and any copied group offsets may stand for that output\nhint: {hint}\n")
+    format!("warning: {problem}, so an application could skip input\nhint: {hint}\n")
 }
 
 pub(super) fn format_late_writes(late_writes: &[LateRecords]) -> String {

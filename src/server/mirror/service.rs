@@ -76,12 +76,13 @@ impl MirrorService {
         read_disks(reads).await
     }
 
-    /// Returns those of a mirror's partitions that this broker leads, by disk.
+    /// Returns those of a mirror's partitions that this broker leads, by disk. They include those that store the copied
+    /// offsets, because a forced promotion needs their leaders too (M7).
     fn list_led(&self, mirror: MirrorId) -> BTreeMap<Arc<Path>, Vec<Arc<Partition>>> {
         let broker = self.broker();
         let image = broker.image();
         let mut by_disk: BTreeMap<Arc<Path>, Vec<Arc<Partition>>> = BTreeMap::new();
-        for topic in image.mirrors().topics_of(mirror).filter_map(|(id, _)| image.topics().get(id)) {
+        for topic in image.mirrored_topics(mirror).map(|(topic, _)| topic).chain(image.offset_topics()) {
             let led = topic.partitions().filter(|(_, partition)| partition.state.leader == Some(broker.node()));
             for replica in led.filter_map(|(index, _)| self.find_responsive(topic.id, index)) {
                 by_disk.entry(replica.log_dir()).or_default().push(replica);
@@ -105,8 +106,8 @@ impl MirrorService {
         let position = partition.mirror_position().ok()?;
 
         // M6: a skip is recorded before the log moves, so metadata that is read later has every skip of `position`.
-        let MirrorProgress { skipped_to, complete_at, .. } =
-            self.broker().image().mirrors().topic(topic)?.progress(index);
+        let progress = self.broker().image().mirrors().topic(topic).map(|link| link.progress(index));
+        let MirrorProgress { skipped_to, complete_at, .. } = progress.unwrap_or_default();
         let saved_age_ms = complete_at.map_or(0, |saved| self.broker().world().clock.now().0.saturating_sub(saved.0));
         let saved_age = Duration::from_millis(saved_age_ms.max(0).unsigned_abs());
 
