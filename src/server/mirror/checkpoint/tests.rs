@@ -296,6 +296,26 @@ fn only_a_checkpoint_that_was_read_after_a_loss_and_has_its_topics_repairs_it() 
 }
 
 #[test]
+fn a_mark_with_unlisted_topics_waits_only_for_a_name_that_a_deleted_topic_has_had() {
+    for was_deleted in [false, true] {
+        let mut it = Fixture::new();
+        if was_deleted {
+            let deleted = TopicId(Uuid([4; 16]));
+            create_topic(&mut it.image, deleted, "taken");
+            it.image.apply(MetadataIndex(1), &MetadataRecord::TopicDeleted { topic: deleted });
+        }
+        create_topic(&mut it.image, OTHER, "taken");
+        it.checkpoint.layout.topics.insert("taken".into(), listed(OTHER));
+
+        // Any crash of all replicas sets such a mark on a mirror with many topics.
+        let loss = LocalLoss { has_more_topics: true, ..LocalLoss::default() };
+        it.checkpoint.loss_index = Some(loss.index);
+        it.apply(MirrorRecord::LossChanged { mirror: MIRROR, loss: Some(loss) });
+        assert_eq!(rules::find_repaired_loss(&it.checkpoint, &it.image, &it.mirror).is_none(), was_deleted);
+    }
+}
+
+#[test]
 fn a_checkpoint_that_was_read_with_an_outdated_filter_clears_no_mark() {
     // The coordinator's task learns of the new filter later than its broker's image does.
     let mut it = Fixture::new();
