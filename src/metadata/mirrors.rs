@@ -111,11 +111,6 @@ impl LocalLoss {
         loss
     }
 
-    /// Returns whether the topic with this name may be among the affected ones.
-    pub(crate) fn may_include(&self, name: &str) -> bool {
-        self.has_more_topics || self.topics.contains(name)
-    }
-
     /// Describes a mark with these fields. It takes no mark, because a status omits the topics that its caller may not
     /// see, and counts them among the others.
     pub(crate) fn describe(topics: &[String], has_more_topics: bool) -> String {

@@ -4,7 +4,7 @@
 //! found, so a restore must be forced if another topic had the name last (`admin/deleted_topics.rs`).
 //! The restored topic also skips the leader epochs of such topics (`foreign_epochs.rs`).
 //!
-//! The state hash omits this list. Only the active controller decides by it, and its records contain the results.
+//! The state hash omits this list. No node needs it to apply a record, because records contain only results.
 
 use aws_lc_rs::digest::{SHA256, digest};
 use imbl::Vector;
@@ -37,6 +37,11 @@ impl PastNames {
             // Any user's deletions push entries out. If that of `topic` is gone, later ones may be gone too.
             None => self.0.iter().all(|past| past.topic != topic),
         }
+    }
+
+    /// Returns false only if no topic was ever deleted under this name. A full list may have forgotten one.
+    pub(crate) fn may_include(&self, name: &str) -> bool {
+        self.0.len() >= MAX_PAST_NAMES || self.last_holder(name).is_some()
     }
 
     /// Returns the topic that was last deleted under this name, or `None` if there was none recently.
@@ -144,6 +149,7 @@ mod tests {
             names.push(id(3), "later", OwnEpochs::default());
         }
         assert_eq!(names.last_holder("oldest"), None);
+        assert!(names.may_include("oldest"));
         assert_eq!(names.last_holder("second"), Some(id(2)));
 
         assert!(names.may_follow_another(id(1), "oldest"), "the list no longer shows who had the name since");

@@ -248,12 +248,12 @@ fn a_mark_names_a_bounded_number_of_topics() {
     let names: Vec<String> = (0..=LocalLoss::MAX_TOPICS).map(|number| format!("t{number}")).collect();
     site.sync(names.iter().map(|name| source(name, 1)).collect(), None);
     for name in &names {
-        assert!(find_loss(&site).is_none_or(|loss| !loss.may_include(name)), "{name} is not lost yet");
+        assert!(find_loss(&site).is_none_or(|loss| !loss.has_more_topics), "all topics before {name} should be listed");
         site.delete(site.id(name));
     }
     let loss = find_loss(&site).unwrap();
     assert_eq!(loss.topics.len(), LocalLoss::MAX_TOPICS);
-    assert!(names.iter().all(|name| loss.may_include(name)) && loss.to_string().ends_with("and others"), "{loss}");
+    assert!(loss.has_more_topics && loss.to_string().ends_with("and others"), "{loss}");
 
     // A status has no names for a caller who may see none of the topics.
     assert_eq!(LocalLoss::describe(&[], true), "this cluster may have lost copied records of some topics");

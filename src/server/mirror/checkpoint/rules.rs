@@ -187,10 +187,13 @@ pub(super) fn find_repaired_loss(checkpoint: &Checkpoint, image: &Image, mirror:
     }
 
     // A checkpoint does not wait for a topic whose name is in use here. A client can take the name of a deleted copy.
+    // A mark that lists only some of its topics must not wait for one that has never been copied, or it would not end.
+    let may_be_lost =
+        |name: &str| loss.topics.contains(name) || (loss.has_more_topics && image.past_names().may_include(name));
     let copied = checkpoint.scope.names();
     let is_missing = |name: &Text| {
         let is_wanted = name.as_str() != CONSUMER_OFFSETS.name && !image.mirrors().was_promoted(mirror.id, name);
-        is_wanted && !copied.contains(name) && loss.may_include(name)
+        is_wanted && !copied.contains(name) && may_be_lost(name.as_str())
     };
     (!checkpoint.layout.topics.keys().any(is_missing)).then_some(loss.index)
 }
