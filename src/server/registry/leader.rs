@@ -140,6 +140,12 @@ impl Leader {
         }
         if matches!(operation.kind(), RequestKind::Write) {
             let Some(mirror) = find_selecting_mirror(&image) else { return self.create_topic().await };
+
+            // As on a copy, a request that is not authorized, is invalid or changes nothing gets its usual response.
+            let Outcome { response, records, .. } = self.decide_read_only(&Registry::default(), operation).await;
+            if records.is_empty() {
+                return Ok(response);
+            }
             let message = format!(
                 "the registry is read-only, because mirror {0} selects the topic _schemas: make the change at the \
                  source, promote the mirror, or exclude the topic with `dohle mirror alter {0} --exclude-topics`",

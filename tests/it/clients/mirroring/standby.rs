@@ -363,6 +363,10 @@ fn a_standby_refuses_schemas_before_its_source_has_any() {
     let outcome = poll_until("the registry accepts or refuses the schema", register, is_decided);
     assert_ne!(outcome.code, Some(0), "{outcome:?}");
 
+    // The usual checks come first, so that a caller without permission does not learn of the mirror.
+    let invalid = register_schema(&target, "payments-value", "undefined");
+    assert!(invalid.code != Some(0) && !invalid.err.contains("selects the topic"), "{invalid:?}");
+
     register_when_ready(&source, "orders-value", "string");
     wait_for_output(&target, 1, "schema get 1", 0, "string");
 }
