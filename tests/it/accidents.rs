@@ -168,24 +168,30 @@ fn send_sequences(cluster: &Cluster, sequences: &[i32]) {
     }
 }
 
-#[test]
-fn a_producer_with_the_id_of_one_in_the_adopted_log_of_a_clone_loses_no_record() {
-    let mut original = Cluster::start(1, &[]);
+/// Clones a cluster of one node, creates `topic` in the clone and calls `fill`. The original then adopts that log.
+pub fn adopt_from_clone(original: &mut Cluster, topic: &str, fill: impl FnOnce(&Cluster)) {
     original.stop(1);
     let mut clone = Cluster::new(1, &[]);
     copy_directory(&original.data_directory(1), &clone.data_directory(1));
     clone.restart(1);
     wait_for_output(&clone, 1, "cluster status --wait --brokers 1", 0, "");
-    json(&clone, 1, "topic create orders --partitions 1");
-    send_sequences(&clone, &[0, 1]);
+    json(&clone, 1, &format!("topic create {topic} --partitions 1"));
+    fill(&clone);
     clone.stop(1);
 
-    copy_directory(&clone.partition_dir(1, "orders-0"), &original.partition_dir(1, "orders-0"));
+    let partition = format!("{topic}-0");
+    copy_directory(&clone.partition_dir(1, &partition), &original.partition_dir(1, &partition));
     original.restart(1);
-    wait_for_output(&original, 1, "cluster status --wait --brokers 1", 0, "");
+    wait_for_output(original, 1, "cluster status --wait --brokers 1", 0, "");
     let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
     let strays = poll_until("the stray is reported", || json_at(original.admin(1), "stray list"), is_listed);
-    json(&original, 1, &format!("stray adopt {} --allow-deleted-records", strays[0]["topic_id"].as_str().unwrap()));
+    json(original, 1, &format!("stray adopt {} --allow-deleted-records", strays[0]["topic_id"].as_str().unwrap()));
+}
+
+#[test]
+fn a_producer_with_the_id_of_one_in_the_adopted_log_of_a_clone_loses_no_record() {
+    let mut original = Cluster::start(1, &[]);
+    adopt_from_clone(&mut original, "orders", |clone| send_sequences(clone, &[0, 1]));
 
     // The first batch has the id, the epoch and the sequence of an adopted one. Only its own retry is a duplicate.
     send_sequences(&original, &[0, 0]);

@@ -27,7 +27,7 @@ use super::create_topic;
 use super::transactions::{
     TxnProducer, begin_with, payload_counts, produce_numbers, read_committed_through, send, txn_producer,
 };
-use crate::accidents::{CLUSTER_ID, delete_metadata};
+use crate::accidents::{CLUSTER_ID, adopt_from_clone, delete_metadata};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at, wait_for_output};
 use crate::kafka_api::wire::{WireClient, now, produce_request};
@@ -683,6 +683,32 @@ fn a_transaction_whose_outcome_is_unknown_blocks_its_producer_until_an_operator_
     let has_ended =
         |(code, output): &(Option<i32>, String)| *code == Some(0) && !output.contains("transaction_hanging");
     poll_until("the finding has ended", || dohle(&cluster, 1, "status"), has_ended);
+}
+
+#[test]
+fn an_open_transaction_of_a_clone_does_not_share_the_outcome_of_a_local_one() {
+    let mut cluster = Cluster::start(1, &[]);
+    let producer_id = init_billing(&cluster);
+    adopt_from_clone(&mut cluster, TOPIC, |clone| {
+        let mut wire = WireClient::connect(clone.kafka(1));
+        add_partition(&mut wire, producer_id);
+        let write = || send_late_batch(&mut wire, producer_id, 0);
+        poll_until("the batch is acknowledged", write, |code| *code == ErrorCode::None);
+    });
+
+    // The local transaction has the same producer id and epoch. Neither its batch nor its marker may be appended.
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    add_partition(&mut wire, producer_id);
+    let option = format!("--producer-id {producer_id}");
+    let is_final = |(code, message): &(ErrorCode, String)| !code.is_retriable() || message.contains(&option);
+    let (code, _) = poll_until("the leader has decided", || send_batch(&mut wire, producer_id, 0), is_final);
+    assert_eq!(code, ErrorCode::NotEnoughReplicas);
+    assert_eq!(end_txn(&mut wire, producer_id, true), ErrorCode::None);
+    wait_for_state(&cluster, "billing", "CompleteCommit");
+
+    abort_when_reported(&mut cluster);
+    produce_numbers(&cluster.client(), TOPIC, 0..1);
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), ["0"]);
 }
 
 #[test]
