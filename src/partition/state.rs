@@ -81,6 +81,8 @@ pub(super) struct PartitionInner {
     pub(super) mirror: Option<Arc<str>>,
     /// The end of the batches that another cluster may have written, as of the last promotion or adoption (M8).
     pub(super) copied_end: Option<LogEnd>,
+    /// The end of the log at its adoption as a stray. A transaction that was open then may be a clone's.
+    pub(super) adopted_end: Option<LogEnd>,
     pub(super) producers: Producers,
     /// The charge to the topic's owner for `producers`.
     pub(super) producer_charge: Charge,
@@ -258,6 +260,7 @@ impl Partition {
             writer: PartitionWriter::Clients,
             mirror: None,
             copied_end: None,
+            adopted_end: None,
             producer_charge: context.producer_memory.charge_replica(&name, producers.len()),
             producers,
             verifications: Verifications::default(),

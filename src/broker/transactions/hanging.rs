@@ -385,6 +385,7 @@ fn to_proto((partition, open): &LocalTransaction) -> proto::OpenTransaction {
         last_epoch,
         end,
         is_in_doubt: partition.may_precede_unclean_election(open),
+        is_adopted: partition.is_adopted(open),
         operator_marker: None,
     }
 }
@@ -401,6 +402,7 @@ fn from_proto(open: &proto::OpenTransaction) -> Result<OpenTransaction, Status> 
         producer: ProducerIdAndEpoch { id: ProducerId(open.producer_id), epoch: ProducerEpoch(epoch) },
         end: LogEnd::from_fields(open.last_epoch, open.end),
         is_in_doubt: open.is_in_doubt,
+        is_adopted: open.is_adopted,
         operator_marker,
     })
 }

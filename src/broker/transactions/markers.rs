@@ -310,8 +310,13 @@ impl Transactions<'_> {
             }
             return Box::pin(self.skip_mirrored(partition, leader_epoch, marker.producer)).await;
         }
+
+        // Only an administrator or an outdated producer can end an adopted transaction, which may be a clone's.
+        let may_end_adopted = coordinator.0 < 0 || evidence.follows_loss;
         if let Some(open) = partition.open_transaction(marker.producer)
-            && (!marker.may_cover(open.epoch) || partition.has_lost_marker(&open, evidence.previous))
+            && (!marker.may_cover(open.epoch)
+                || partition.has_lost_marker(&open, evidence.previous)
+                || (!may_end_adopted && partition.is_adopted(&open)))
         {
             // The marker's own transaction has no batch here, so the marker can be left out if need be.
             let has_ended = Box::pin(self.end_earlier(partition, open, &marker)).await?;

@@ -114,8 +114,10 @@ impl Transactions<'_> {
                     *code = ErrorCode::NotLeaderOrFollower;
                     continue;
                 }
+
+                // The coordinator confirms no outdated producer, so an adopted transaction is not this one's.
                 let open = partition.open_transaction(claim.producer);
-                let ended = open.filter(|open| partition.has_lost_marker(open, last_marker));
+                let ended = open.filter(|it| partition.has_lost_marker(it, last_marker) || partition.is_adopted(it));
                 let ended = ended.or_else(|| partition.mark_verified(guard));
                 hanging.extend(ended.map(|open| (Arc::clone(partition), open)));
             }

@@ -7,6 +7,10 @@
 //! An open transaction has the outcome of the first marker that was stored after its last batch (`last_markers.rs`).
 //! A verdict is never a guess. If neither a commit nor an abort can be proven, an operator must decide.
 //!
+//! A transaction in an adopted log may be that of a clone, which has the same producer ids. This cluster's own logs
+//! become strays when its metadata is lost, and every producer from before that loss is outdated. So an adopted
+//! transaction never belongs to a producer that is not outdated, whatever its id.
+//!
 //! A leader reports an operator's marker before it appends it. That marker could be lost too, and the next marker that
 //! the coordinator knows would then pass for the first one after the batch.
 
@@ -28,6 +32,8 @@ pub struct OpenTransaction {
     pub end: Option<LogEnd>,
     /// Whether an unclean election may have followed that batch. Only then can the transaction's marker be lost.
     pub is_in_doubt: bool,
+    /// Whether the transaction was already open when its log was adopted as a stray.
+    pub is_adopted: bool,
     /// The marker that the leader appends for an operator once it has the verdict, whatever that is.
     pub operator_marker: Option<OperatorMarker>,
 }
@@ -139,6 +145,11 @@ fn find_verdict(
 ) -> Verdict {
     // If the partition has seen a newer epoch, our log has lost records, or we are no longer the coordinator.
     if current.producer.id == open.producer.id && current.producer.epoch < open.producer.epoch {
+        return Verdict::Unknown;
+    }
+
+    // Another cluster has given this id to the transaction's producer, so our history does not describe it.
+    if open.is_adopted && !follows_loss {
         return Verdict::Unknown;
     }
 

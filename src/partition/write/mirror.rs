@@ -70,9 +70,13 @@ impl Partition {
         let mirrors = image.mirrors();
         let link = mirrors.topic(self.topic);
 
+        let adopted_end = image.topics().get(self.topic).and_then(|it| it.partition(self.index)?.state.adopted_end);
+        if adopted_end.is_some() {
+            self.lock().adopted_end = adopted_end;
+        }
+
         // An adoption creates the partition, so any promotion is later.
         let promoted_end = link.and_then(|link| link.progress(self.index).promoted_end);
-        let adopted_end = image.topics().get(self.topic).and_then(|it| it.partition(self.index)?.state.adopted_end);
         if let Some(end) = promoted_end.or(adopted_end) {
             self.set_copied_end(end);
         }

@@ -182,6 +182,15 @@ impl Partition {
         leader.unclean_epoch() > state.log.epoch_at(open.last_offset)
     }
 
+    /// Returns whether `open` began before this log was adopted as a stray.
+    pub(crate) fn is_adopted(&self, open: &UnendedTransaction) -> bool {
+        let state = self.lock();
+        let Some(adopted) = state.adopted_end else { return false };
+
+        // After an unclean election of a shorter log, later leader epochs use offsets below the adopted end again.
+        open.first_offset < adopted.offset && state.log.epoch_at(open.first_offset) <= Some(adopted.epoch)
+    }
+
     /// Returns whether this leader has lost the marker of `open`, given where its producer's last marker was committed.
     pub(crate) fn has_lost_marker(&self, open: &UnendedTransaction, last_marker: Option<LogEnd>) -> bool {
         last_marker.is_some_and(|marker| self.end_if_in_doubt(open).is_some_and(|end| end < marker))

@@ -22,7 +22,7 @@ pub(super) fn verdict(shard: &mut TestShard, producer: ProducerIdAndEpoch, index
 /// Describes a transaction in the first partition of `orders`, whose last batch an unclean election has followed.
 fn in_doubt(producer: ProducerIdAndEpoch, end: LogEnd) -> OpenTransaction {
     let partition = (ORDERS, PartitionIndex(0));
-    OpenTransaction { partition, producer, end: Some(end), is_in_doubt: true, operator_marker: None }
+    OpenTransaction { partition, producer, end: Some(end), is_in_doubt: true, is_adopted: false, operator_marker: None }
 }
 
 fn check(shard: &mut TestShard, open: OpenTransaction) -> String {
@@ -404,4 +404,21 @@ fn a_coordinator_decides_nothing_about_producers_and_epochs_that_it_does_not_kno
     assert_eq!(verdict(&mut shard, current.bump(), 0), "Unknown");
     shard.advance(8 * DAY);
     assert_eq!(verdict(&mut shard, current, 0), "Unknown");
+}
+
+#[test]
+fn an_adopted_transaction_can_belong_only_to_an_outdated_producer() {
+    let mut shard = TestShard::new();
+    let current = shard.new_producer();
+    let adopted = OpenTransaction { is_adopted: true, ..in_doubt(current, at(1, 15)) };
+    assert_eq!(check(&mut shard, adopted), UNKNOWN);
+    shard.add(current, &[0]).unwrap();
+    assert_eq!(check(&mut shard, adopted), UNKNOWN);
+    shard.end(current, true).unwrap();
+    store_marker(&mut shard, at(1, 20));
+    shard.write_markers();
+    assert_eq!(check(&mut shard, adopted), UNKNOWN);
+
+    shard.lose_records_after(usize::MAX);
+    assert_eq!(check(&mut shard, adopted), "commit in epoch 1");
 }
