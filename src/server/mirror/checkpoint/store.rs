@@ -25,7 +25,7 @@ pub(crate) async fn store_offsets(broker: &Broker, request: CopyOffsetsRequest) 
     encode_response(&Box::pin(store(broker, request)).await.unwrap_or_default())
 }
 
-/// Returns `None` if the request is malformed, or a coordinator is unavailable.
+/// Returns `None` if the request is malformed, or a coordinator or the controller is unavailable.
 async fn store(broker: &Broker, request: CopyOffsetsRequest) -> Option<CopyResponse> {
     let request = decode_request(request)?;
     let shard = broker.coordinators().shard::<GroupCoordinatorShard>(&request.groups.first()?.id).ok()?;
@@ -36,6 +36,15 @@ async fn store(broker: &Broker, request: CopyOffsetsRequest) -> Option<CopyRespo
             share_groups.push((position, group.clone()));
         }
     }
+
+    // M6: a start offset is not written if the summary already has it. A former leader could report one that its
+    // successor has lost, and the sender would then clear the mirror's mark. Holding a group needs no controller.
+    let is_reached = |copy: &OffsetCopy| copy.offset != OffsetCopy::UNREACHED;
+    let has_reached_start = share_groups.iter().any(|(_, group)| group.offsets.iter().any(is_reached));
+    if has_reached_start && !broker.sync_metadata_together().await {
+        return None;
+    }
+
     let owner = Owner::CLUSTER;
     let mut queries = Vec::new();
     for (_, group) in &share_groups {
