@@ -1,12 +1,13 @@
 //! A pipelined connection to one broker. Requests are sent without waiting, and responses arrive in the same order.
 //!
 //! Each response must carry the correlation id of the oldest in-flight request. A response that is mismatched,
-//! malformed or late closes the connection, which fails all its requests.
+//! malformed or late closes the connection, which fails all its requests. If nobody waits for the late response any
+//! more, the connection only stops counting as open, so that it needs no timer of its own.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::marker::PhantomData;
 use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -54,6 +55,8 @@ struct ConnectionInner {
     received_bytes: Arc<AtomicU64>,
     writer: Mutex<Writer>,
     queue: mpsc::Sender<UnsentRequest>,
+    /// The task owns these requests, so that they fail when it ends.
+    in_flight: Weak<Mutex<VecDeque<SentRequest>>>,
     task: Mutex<Option<Task>>,
 }
 
@@ -68,6 +71,7 @@ struct SentRequest {
     api: ApiKey,
     version: i16,
     correlation_id: i32,
+    deadline: Instant,
     sender: oneshot::Sender<Result<Bytes, ClientError>>,
 }
 
@@ -92,8 +96,10 @@ impl BrokerConnection {
         let SecuredStream { stream, replace_at } = stream;
         let (queue, requests) = mpsc::channel(MAX_CLIENT_QUEUED_REQUESTS);
         let received_bytes = Arc::new(AtomicU64::new(0));
-        let driver =
-            run(stream, requests, address.to_owned(), Arc::clone(&received_bytes), runtime.response_memory.clone());
+        let sent_requests = Arc::new(Mutex::new(VecDeque::new()));
+        let in_flight = Arc::downgrade(&sent_requests);
+        let memory = runtime.response_memory.clone();
+        let driver = run(stream, requests, sent_requests, address.to_owned(), Arc::clone(&received_bytes), memory);
         let task = runtime.executor.spawn("client.connection", Box::pin(driver));
         Self(Arc::new(ConnectionInner {
             address: address.to_owned(),
@@ -104,6 +110,7 @@ impl BrokerConnection {
             received_bytes,
             writer: Mutex::new(Writer::for_client()),
             queue,
+            in_flight,
             task: Mutex::new(Some(task)),
         }))
     }
@@ -144,7 +151,16 @@ impl BrokerConnection {
 
     /// Returns whether the connection can take new requests. It cannot once its login is about to expire.
     pub fn is_open(&self) -> bool {
-        !self.0.queue.is_closed() && self.0.replace_at.is_none_or(|replace_at| Instant::now() < replace_at)
+        let is_logged_in = self.0.replace_at.is_none_or(|replace_at| Instant::now() < replace_at);
+        !self.0.queue.is_closed() && is_logged_in && !self.has_missed_deadline()
+    }
+
+    /// Returns whether the response to an abandoned request is late. Without this check, callers that are always
+    /// cancelled before their deadlines would keep a dead connection for ever.
+    fn has_missed_deadline(&self) -> bool {
+        let Some(in_flight) = self.0.in_flight.upgrade() else { return false };
+        let requests = in_flight.lock();
+        requests.front().is_some_and(|oldest| oldest.sender.is_closed() && oldest.deadline <= Instant::now())
     }
 
     /// Closes the connection, which fails all in-flight requests.
@@ -194,7 +210,7 @@ impl BrokerConnection {
         drop(writer);
         let frame = frame.map_err(|error| ClientError::Encode(error.to_string()))?;
         let (sender, receiver) = oneshot::channel();
-        let in_flight = SentRequest { api: R::API, version, correlation_id: header.correlation_id, sender };
+        let in_flight = SentRequest { api: R::API, version, correlation_id: header.correlation_id, deadline, sender };
         self.0.queue.try_send(UnsentRequest { frame, in_flight }).map_err(|error| match error {
             TrySendError::Full(_) => ClientError::Busy { address: self.0.address.clone() },
             TrySendError::Closed(_) => self.closed_error(),
@@ -251,18 +267,19 @@ impl<R: Request> ResponseHandle<R> {
 async fn run(
     stream: network::Connection,
     queue: mpsc::Receiver<UnsentRequest>,
+    in_flight: Arc<Mutex<VecDeque<SentRequest>>>,
     address: String,
     received_bytes: Arc<AtomicU64>,
     memory: Option<Arc<Semaphore>>,
 ) {
     let (reader, writer) = split(stream);
-    let in_flight = Mutex::new(VecDeque::new());
     let error = tokio::select! {
         biased;
         error = receive(reader, &in_flight, &address, &received_bytes, memory.as_deref()) => error,
         cause = transmit(writer, queue, &in_flight) => ClientError::Disconnected { address: address.clone(), cause },
     };
-    for request in in_flight.into_inner() {
+    let unanswered = std::mem::take(&mut *in_flight.lock());
+    for request in unanswered {
         let _ = request.sender.send(Err(error.clone())); // the caller may have stopped waiting
     }
 }
@@ -384,15 +401,32 @@ async fn transmit(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::tests::broker::{MockBrokers, Pipe};
 
     /// Receives `bytes` while one request is in flight. Returns the connection's error, and the request's response.
     async fn receive_for(api: ApiKey, bytes: &[u8]) -> (ClientError, Option<Bytes>) {
         let (sender, mut response) = oneshot::channel();
-        let in_flight = Mutex::new(VecDeque::from([SentRequest { api, version: 4, correlation_id: 0, sender }]));
+        let request = SentRequest { api, version: 4, correlation_id: 0, deadline: Instant::now(), sender };
+        let in_flight = Mutex::new(VecDeque::from([request]));
         let received_bytes = AtomicU64::new(0);
         let error = receive(bytes, &in_flight, "broker", &received_bytes, None).await;
         assert_eq!(received_bytes.into_inner(), bytes.len() as u64);
         (error, response.try_recv().ok().and_then(Result::ok))
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_dead_connection_is_not_reused_after_the_deadline_of_a_cancelled_request() {
+        let (stream, _silent_broker) = tokio::io::duplex(1024);
+        let stream = SecuredStream { stream: Box::new(Pipe(stream)), replace_at: None };
+        let runtime = MockBrokers::new().runtime();
+        let connection = BrokerConnection::spawn(&runtime, stream, "broker", &Text::from_static("test"));
+
+        let call = connection.negotiate_versions(Instant::now() + Duration::from_secs(5));
+        assert!(timeout(Duration::from_secs(3), call).await.is_err());
+        assert!(connection.is_open(), "the response may still arrive in time");
+
+        tokio::time::advance(Duration::from_secs(2)).await;
+        assert!(!connection.is_open());
     }
 
     #[tokio::test]

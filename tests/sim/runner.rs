@@ -416,7 +416,7 @@ fn sets_with_all_faults() -> Vec<SeedSet> {
     vec![
         SeedSet::first(Suite::Mixed, 64, 4),
         SeedSet::first(Suite::Cluster, 32, 2),
-        SeedSet::first(Suite::Mirror, 26, 2),
+        SeedSet::first(Suite::Mirror, 30, 2),
         SeedSet::first(Suite::Tiered, 2 * tiered::CYCLE, 2),
         SeedSet::first(Suite::Transactions, 4, 1),
         SeedSet::first(Suite::Queues, 4, 1),

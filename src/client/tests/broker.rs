@@ -481,7 +481,7 @@ impl WallClock for FixedClock {
     }
 }
 
-struct Pipe(DuplexStream);
+pub(crate) struct Pipe(pub(crate) DuplexStream);
 
 impl ByteStream for Pipe {
     fn peer_addr(&self) -> io::Result<SocketAddr> {
