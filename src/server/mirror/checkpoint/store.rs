@@ -41,7 +41,9 @@ async fn store(broker: &Broker, request: CopyOffsetsRequest) -> Option<CopyRespo
     // successor has lost, and the sender would then clear the mirror's mark. Holding a group needs no controller.
     let is_reached = |copy: &OffsetCopy| copy.offset != OffsetCopy::UNREACHED;
     let has_reached_start = share_groups.iter().any(|(_, group)| group.offsets.iter().any(is_reached));
-    if has_reached_start && !broker.sync_metadata_together().await {
+
+    // The shared sync has a short timeout, so with a slow controller no checkpoint would ever complete.
+    if has_reached_start && !Box::pin(broker.sync_metadata()).await {
         return None;
     }
 
