@@ -1,5 +1,6 @@
 //! `dohle mirror promote`, planned or forced. The node decides whether a planned promotion is safe.
 
+use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -155,7 +156,23 @@ pub(super) async fn start(
         demoted_ends: demotion.map(|demotion| demotion.ends).unwrap_or_default(),
         validate_only: args.dry_run.is_set(),
     };
-    admin.call_slow(args.time_limit() + PROMOTION_CHECK_MARGIN, new_client(admin).promote(request)).await
+
+    // A node that responds reports an unknown outcome itself. Only a failure of the connection has a source.
+    let mut has_responded = false;
+    let call = Box::pin(async {
+        let mut client = new_client(admin);
+        let response = client.promote(request).await;
+        has_responded = response.as_ref().err().is_none_or(|status| status.source().is_none());
+        response
+    });
+    let result = admin.call_slow(args.time_limit() + PROMOTION_CHECK_MARGIN, call).await;
+    if has_responded || args.dry_run.is_set() {
+        return result;
+    }
+    result.map_err(|mut error| {
+        error.message += "; the promotion may have taken effect, or may still do so";
+        error.with_hint(format!("check `dohle mirror status {}`", args.name))
+    })
 }
 
 /// Returns the node's warnings about a forced promotion as further lines, so that the prompt can show them.
