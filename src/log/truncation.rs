@@ -94,7 +94,7 @@ impl Log {
     }
 
     /// Returns the position and header of the first batch that ends at or after `offset`. Searches only one segment.
-    fn find_batch(&mut self, offset: Offset) -> Result<Option<(u64, BatchHeader)>, LogError> {
+    pub(crate) fn find_batch(&mut self, offset: Offset) -> Result<Option<(u64, BatchHeader)>, LogError> {
         let view = self.view(&ReadRequest::all(offset))?;
         view.find_batch(offset)
     }

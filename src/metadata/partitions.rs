@@ -53,7 +53,7 @@ pub struct PartitionState {
     /// that missed the election can return at any time, and must then truncate the records that the leader lacked.
     pub unclean_epoch: Option<LeaderEpoch>,
     /// The end of the log at its adoption as a stray. Another cluster with the same producer ids may have written the
-    /// batches before it, so every leader drops their producer state (M8 in `server/mirror/mod.rs`).
+    /// batches before it, so no leader trusts their producer state (M8 in `server/mirror/mod.rs`).
     pub adopted_end: Option<LogEnd>,
     /// Whether the partition is waiting for its first leader after the metadata was recovered from a copy that may be
     /// out of date. Its ELR, and even its list of replicas, may then be older than the logs.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tracing::debug;
 
 use super::limits::{MAX_LOGGED_NAME_CHARS, MAX_PRODUCERS_PER_PARTITION};
-use crate::base::ids::{LeaderEpoch, NodeId, ProducerId};
+use crate::base::ids::{LeaderEpoch, NodeId, Offset, ProducerId};
 use crate::kafka_wire::{ApiKey, ErrorCode};
 use crate::log::LogError;
 use crate::record::{RecordError, RecordErrorKind};
@@ -47,6 +47,11 @@ pub enum PartitionError {
     RequestTimedOut,
     #[error("out-of-order sequence number, expected {expected}")]
     OutOfOrderSequence { expected: i32 },
+    #[error(
+        "the batch may repeat the one at offset {offset}, which is from before this topic was promoted or adopted, and \
+         the two cannot be compared; read that offset before you send the records again"
+    )]
+    PossibleRetry { offset: Offset },
     #[error("the producer was fenced by a newer producer epoch")]
     InvalidProducerEpoch,
     /// The transaction coordinator must verify the transaction before its first append (`transactions.rs`).
@@ -195,6 +200,8 @@ impl PartitionError {
             Self::NotEnoughReplicas(_) => ErrorCode::NotEnoughReplicas,
             Self::RequestTimedOut => ErrorCode::RequestTimedOut,
             Self::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequenceNumber,
+            // After a sequence error, a client would take a new epoch and send the records again by itself.
+            Self::PossibleRetry { .. } => ErrorCode::InvalidRecord,
             Self::InvalidProducerEpoch => ErrorCode::InvalidProducerEpoch,
             Self::UnknownTransaction | Self::OutsideTransaction | Self::ContradictsStore => ErrorCode::InvalidTxnState,
             Self::CoordinatorFenced { .. } => ErrorCode::TransactionCoordinatorFenced,

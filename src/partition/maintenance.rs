@@ -152,9 +152,7 @@ impl Partition {
     pub fn finish_maintenance(self: &Arc<Self>, interval: Duration, backoff: Duration) -> Option<Duration> {
         let moment @ Moment { now, .. } = self.context.moment();
         self.with_state(|state, _| {
-            let producer_idle_ms = state.producer_idle_ms();
-            state.producers.expire(now, producer_idle_ms, state.role.high_watermark());
-            state.recount_producers();
+            let producer_idle_ms = state.expire_producers(moment);
             let retention_check_at = state.schedule_retention_check(moment, interval);
             // Closed segments may not be flushed or old enough for compaction yet, so check them again later.
             let is_dirty = state.settings.cleanup.compact.is_some() && state.log.cleaned_to() < state.log.active_base();

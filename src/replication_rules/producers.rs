@@ -14,9 +14,9 @@
 //! Transaction markers and transactional offset commits are recorded, but have no sequence. A marker is validated by
 //! its epochs alone (`check_marker`). Transactions are verified with the coordinator in `verifications.rs`.
 //!
-//! The state always matches the log. A producer or coordinator epoch decreases only if the leader had dropped the
-//! producer's state, and the followers then lower it too. At the producer limit, a new producer evicts the longest idle
-//! ones. A producer with an open transaction or an uncommitted batch is never evicted.
+//! The state always matches the log. A producer or coordinator epoch decreases only if the leader had dropped or
+//! ignored the producer's state (`copied.rs`), and the followers then lower it too. At the producer limit, a new
+//! producer evicts the longest idle ones. A producer with an open transaction or an uncommitted batch is never evicted.
 //!
 //! To rebuild the state at startup, call `begin_import`, then `import` for each snapshot row, then `record` for each
 //! batch after the snapshot.
@@ -140,6 +140,8 @@ pub struct Producers {
     limit: usize,
     /// The offset of the imported snapshot. Batches before it were not replayed.
     imported_to: Offset,
+    /// The end of the batches that another cluster may have written. Their state decides no request (`copied.rs`).
+    copied_end: Option<Offset>,
     history: MarkerHistory,
 }
 
@@ -163,7 +165,7 @@ struct ProducerState {
 impl Producers {
     pub fn new(limit: usize) -> Self {
         let (transactions, history) = (OngoingTransactions::default(), MarkerHistory::default());
-        Self { by_id: BTreeMap::new(), transactions, limit, imported_to: Offset(0), history }
+        Self { by_id: BTreeMap::new(), transactions, limit, imported_to: Offset(0), copied_end: None, history }
     }
 
     pub fn len(&self) -> usize {
@@ -175,7 +177,7 @@ impl Producers {
     }
 
     pub fn contains(&self, id: ProducerId) -> bool {
-        self.by_id.contains_key(&id)
+        self.find_own(id).is_some()
     }
 
     /// Holds `charge` for as long as the producer has state here.
@@ -214,21 +216,22 @@ impl Producers {
     /// Returns whether a batch skips sequences of a producer that has written no records at or after `offset`. Such a
     /// batch cannot be a duplicate, because it follows all of that producer's batches in the log.
     pub(crate) fn skips_sequences_since(&self, stamp: &ProducerStamp, offset: Offset) -> bool {
-        let Some(producer) = self.by_id.get(&stamp.id) else { return false };
+        let Some(producer) = self.find_own(stamp.id) else { return false };
         let Some(first_sequence) = stamp.first_sequence else { return false };
-        let last_offset = producer.window.last().map_or(producer.last_offset(), |batch| batch.last_offset);
+        let last_batch = self.own_batches(producer).last();
+        let last_offset = last_batch.map_or(producer.last_offset(), |batch| batch.last_offset);
         if last_offset >= offset || stamp.epoch < producer.epoch {
             return false;
         }
-        match producer.window.last_sequence().filter(|_| stamp.epoch == producer.epoch) {
-            Some(last) => last.plus(1).is_before(first_sequence),
+        match last_batch.filter(|_| stamp.epoch == producer.epoch) {
+            Some(batch) => batch.last_sequence.plus(1).is_before(first_sequence),
             None => first_sequence != Sequence(0),
         }
     }
 
     /// Checks that the producer epoch is not stale. This is the only check for transactional offset commits.
     pub(crate) fn check_epoch(&self, id: ProducerId, epoch: ProducerEpoch) -> Result<(), FencedError> {
-        match self.by_id.get(&id) {
+        match self.find_own(id) {
             Some(producer) if epoch < producer.epoch => Err(FencedError::ByProducer { current: producer.epoch }),
             _ => Ok(()),
         }
@@ -237,7 +240,7 @@ impl Producers {
     /// Checks that a marker may be appended. Duplicates are allowed, because a coordinator may retry a written marker.
     pub(crate) fn check_marker(&self, marker: &TransactionMarker) -> Result<(), FencedError> {
         self.check_epoch(marker.producer, marker.epoch)?;
-        let Some(producer) = self.by_id.get(&marker.producer) else { return Ok(()) };
+        let Some(producer) = self.find_own(marker.producer) else { return Ok(()) };
 
         // Since transaction version 2, a marker bumps the epoch. A marker with the current epoch is therefore a
         // duplicate or late, and must not end a transaction that has begun since.
@@ -301,7 +304,7 @@ impl Producers {
     }
 
     pub(crate) fn last_marker(&self, id: ProducerId) -> LastMarker {
-        self.by_id.get(&id).map_or(LastMarker::Unknown, |producer| self.history.check(producer.last_marker))
+        self.find_own(id).map_or(LastMarker::Unknown, |producer| self.history.check(producer.last_marker))
     }
 
     /// Records that the log continues at `offset`, even if this state has not seen all batches before it.
@@ -379,8 +382,12 @@ impl Producers {
 
     /// Removes producers that have been idle for `idle_ms`, unless they have an uncommitted batch or open transaction.
     pub(crate) fn expire(&mut self, now: Millis, idle_ms: u64, high_watermark: Offset) {
+        self.remove_unpinned(high_watermark, |producer| now.ms_since(producer.appended_at) >= idle_ms);
+    }
+
+    fn remove_unpinned(&mut self, high_watermark: Offset, is_expired: impl Fn(&ProducerState) -> bool) {
         self.by_id.retain(|id, producer| {
-            let is_kept = producer.is_pinned(high_watermark) || now.ms_since(producer.appended_at) < idle_ms;
+            let is_kept = producer.is_pinned(high_watermark) || !is_expired(producer);
             if !is_kept {
                 self.history.forget(*id, producer.last_marker);
             }
@@ -465,8 +472,9 @@ impl Producers {
             let same = batch.stamp.filter(|other| other.id == stamp.id)?;
             Some((same.epoch, same.first_sequence.map(|first| first.plus(batch.last_offset_delta))))
         });
-        let existing = self.by_id.get(&stamp.id);
-        let state = before.or_else(|| existing.map(|producer| (producer.epoch, producer.window.last_sequence())));
+        let existing = self.find_own(stamp.id).map(|producer| (producer.epoch, self.own_batches(producer)));
+        let recorded = existing.map(|(epoch, batches)| (epoch, batches.last().map(|batch| batch.last_sequence)));
+        let state = before.or(recorded);
         let Some((epoch, last_sequence)) = state else {
             return self.check_capacity(prior.len(), high_watermark);
         };
@@ -477,10 +485,11 @@ impl Producers {
 
         // Look for a duplicate before checking the sequence. A retry repeats an old sequence, and would otherwise be
         // rejected although its records are in the log.
-        if let Some(duplicate) =
-            existing.and_then(|producer| producer.find_duplicate(stamp.epoch, first_sequence, delta))
+        if let Some((recorded_epoch, batches)) = existing
+            && recorded_epoch == stamp.epoch
+            && let Some(original) = batches.iter().find(|batch| batch.has_sequences(first_sequence, delta))
         {
-            return duplicate;
+            return original.as_duplicate();
         }
 
         // A new epoch starts at sequence 0 (KIP-360), even if a transaction marker was already written in it.
@@ -577,19 +586,6 @@ impl ProducerState {
         let last_stable = transactions.end(first, batch.base_offset);
         let is_aborted = batch.marker.is_some_and(|marker| marker.outcome == TxnOutcome::Abort);
         is_aborted.then_some(AbortedTransaction { producer: stamp.id, first, last: batch.base_offset, last_stable })
-    }
-
-    fn find_duplicate(&self, epoch: ProducerEpoch, first_sequence: Sequence, offset_delta: i32) -> Option<BatchCheck> {
-        if epoch != self.epoch {
-            return None;
-        }
-        let last_sequence = first_sequence.plus(offset_delta);
-        let is_match = |batch: &&BatchEntry| batch.last_sequence == last_sequence && batch.offset_delta == offset_delta;
-        self.window.batches().iter().find(is_match).map(|batch| BatchCheck::Duplicate {
-            base_offset: batch.base_offset(),
-            last_offset: batch.last_offset,
-            timestamp: batch.timestamp,
-        })
     }
 
     fn last_offset(&self) -> Offset {
@@ -725,6 +721,15 @@ impl BatchEntry {
     pub(crate) fn base_offset(&self) -> Offset {
         self.last_offset.plus(-i64::from(self.offset_delta))
     }
+
+    fn has_sequences(&self, first: Sequence, offset_delta: i32) -> bool {
+        self.last_sequence == first.plus(offset_delta) && self.offset_delta == offset_delta
+    }
+
+    fn as_duplicate(&self) -> BatchCheck {
+        let Self { last_offset, timestamp, .. } = *self;
+        BatchCheck::Duplicate { base_offset: self.base_offset(), last_offset, timestamp }
+    }
 }
 
 /// A producer's most recent batches, oldest first. Stored inline because a partition may have many producers.
@@ -752,10 +757,6 @@ impl BatchWindow {
 
     pub fn last(&self) -> Option<&BatchEntry> {
         self.batches().last()
-    }
-
-    pub fn last_sequence(&self) -> Option<Sequence> {
-        self.last().map(|batch| batch.last_sequence)
     }
 
     pub fn push(&mut self, batch: BatchEntry) {

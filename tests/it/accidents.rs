@@ -6,6 +6,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dohle::base::clock::WallMillis;
 use dohle::base::ids::{ProducerEpoch, ProducerId};
 use dohle::kafka_wire::ErrorCode;
 use dohle::record::BatchBuilder;
@@ -157,11 +158,11 @@ fn copy_directory(from: &Path, to: &Path) {
 }
 
 /// Sends one record to `orders` for each sequence number, always with the same producer id and epoch.
-fn send_sequences(cluster: &Cluster, sequences: &[i32]) {
+fn send_sequences(cluster: &Cluster, sequences: &[i32], timestamp: WallMillis, value: &[u8]) {
     let mut wire = WireClient::connect(cluster.kafka(wait_for_leader(cluster, "orders")));
     for sequence in sequences {
         let builder = BatchBuilder::idempotent(ProducerId(7), ProducerEpoch(0), *sequence);
-        let built = builder.record(now(), None, Some(b"record".as_slice()), &[]).build();
+        let built = builder.record(timestamp, None, Some(value), &[]).build();
         let bytes: Bytes = built.parts().map(|part| &part[..]).concat().into();
         let send = || wire.try_produce("orders", bytes.clone());
         poll_until("the batch is acknowledged", send, |code| *code == ErrorCode::None);
@@ -191,16 +192,21 @@ pub fn adopt_from_clone(original: &mut Cluster, topic: &str, fill: impl FnOnce(&
 #[test]
 fn a_producer_with_the_id_of_one_in_the_adopted_log_of_a_clone_loses_no_record() {
     let mut original = Cluster::start(1, &[]);
-    adopt_from_clone(&mut original, "orders", |clone| send_sequences(clone, &[0, 1]));
+    let timestamp = now();
+    adopt_from_clone(&mut original, "orders", |clone| send_sequences(clone, &[0, 1], timestamp, b"adopted"));
+
+    // The producer that has written the adopted batches may still be running, and send them again.
+    send_sequences(&original, &[0, 1], timestamp, b"adopted");
+    assert_eq!(end_offset(&original, "orders"), 2);
 
     // The first batch has the id, the epoch and the sequence of an adopted one. Only its own retry is a duplicate.
-    send_sequences(&original, &[0, 0]);
+    send_sequences(&original, &[0, 0], timestamp, b"new");
     assert_eq!(end_offset(&original, "orders"), 3);
 
-    // The next leader replays the adopted batches, and must drop their state too.
+    // The next leader replays the adopted batches, and must ignore their state too.
     original.kill(1);
     original.restart(1);
-    send_sequences(&original, &[0, 1]);
+    send_sequences(&original, &[0, 1], timestamp, b"new");
     assert_eq!(end_offset(&original, "orders"), 4);
 }
 

@@ -256,7 +256,7 @@ impl PartitionInner {
         if self.may_have_lost_records() {
             self.verifications.invalidate_all();
         }
-        self.forget_copied_producers();
+        self.ignore_copied_producers();
         Ok(())
     }
 

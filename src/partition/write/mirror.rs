@@ -39,8 +39,8 @@ use crate::record::{Batch, BatchHeader, EndTxnMarker, RecordError, TxnOutcome};
 use crate::replication_rules::leader::Acks;
 use crate::replication_rules::producers::UnendedTransaction;
 
-/// The longest time for which a mirrored partition remembers an idle producer. A first copy brings the producers of the
-/// topic's whole history at once, and the promotion drops their state in any case (M8).
+/// How long a partition remembers a copied producer that has already expired at the source. A first copy brings the
+/// producers of the topic's whole history at once, which would otherwise all stay for `producer.id.expiration.ms`.
 const COPIED_PRODUCER_IDLE: Duration = Duration::from_secs(600);
 
 /// The coordinator epoch of the mirror's own abort markers. It fences no coordinator of either cluster.
@@ -90,7 +90,7 @@ impl Partition {
         let mut state = self.lock();
         if state.copied_end != Some(end) {
             state.copied_end = Some(end);
-            state.forget_copied_producers();
+            state.ignore_copied_producers();
         }
     }
 
@@ -357,11 +357,10 @@ impl PartitionInner {
         self.writer != PartitionWriter::Clients || self.copied_end.is_some()
     }
 
-    /// Drops the producer state that comes from before a promotion or an adoption, if this replica leads (M8).
+    /// Ignores the producer state that comes from before a promotion or an adoption, if this replica leads (M8).
     ///
-    /// Every new leader must call this, because following and recovery record all batches. A leader never rebuilds its
-    /// producer state, so the produce path needs no check.
-    pub(crate) fn forget_copied_producers(&mut self) {
+    /// Every new leader must call this, because a follower may have rebuilt that state. A leader never does.
+    pub(crate) fn ignore_copied_producers(&mut self) {
         let Some(copied) = self.copied_end else { return };
         let Role::Leading(leader) = &self.role else { return };
         let mut own_start = copied.offset;
@@ -378,16 +377,25 @@ impl PartitionInner {
             let has_missed_epoch = previous.is_some_and(|entry| entry.epoch < copied.epoch);
             own_start = if has_missed_epoch { later_start } else { own_start.min(later_start) };
         }
-        self.producers.forget_before(own_start);
-        self.recount_producers();
+        self.producers.set_copied_end(own_start);
     }
 
-    /// Returns the time after which an idle producer is forgotten.
-    pub(crate) fn producer_idle_ms(&self) -> u64 {
-        match self.writer {
-            PartitionWriter::Mirror => self.settings.producer_idle_ms.min(to_millis(COPIED_PRODUCER_IDLE)),
-            _ => self.settings.producer_idle_ms,
+    /// Removes the idle producers, and returns the shortest time after which one may be removed.
+    pub(crate) fn expire_producers(&mut self, moment: Moment) -> u64 {
+        let idle_ms = self.settings.producer_idle_ms;
+        let committed = self.role.high_watermark();
+        self.producers.expire(moment.now, idle_ms, committed);
+
+        let is_copying = self.writer == PartitionWriter::Mirror;
+        let copied_end = if is_copying { Some(self.log.log_end()) } else { self.copied_end.map(|end| end.offset) };
+        let copied_idle_ms = idle_ms.min(to_millis(COPIED_PRODUCER_IDLE));
+        if let Some(end) = copied_end {
+            // Kafka expires a producer by the timestamp of its last batch.
+            let cutoff = WallMillis(moment.wall.0.saturating_sub_unsigned(idle_ms));
+            self.producers.expire_copied(end, cutoff, moment.now, copied_idle_ms, committed);
         }
+        self.recount_producers();
+        if is_copying { copied_idle_ms } else { idle_ms }
     }
 
     fn check_writer(&self, expected: PartitionWriter) -> Result<(), PartitionError> {

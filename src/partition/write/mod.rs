@@ -2,6 +2,7 @@
 
 pub(crate) mod appends;
 pub(crate) mod coordinator_log;
+mod copied_retries;
 pub(crate) mod mirror;
 mod new_producers;
 pub(crate) mod produce;

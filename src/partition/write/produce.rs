@@ -182,7 +182,7 @@ impl PartitionInner {
 
     /// Decides whether the batches may be appended in this order. Also returns the current leader epoch.
     fn validate_append(
-        &self,
+        &mut self,
         partition: &Partition,
         batches: &[Batch],
         acks: Acks,
@@ -194,6 +194,7 @@ impl PartitionInner {
         }
         self.check_client_writes()?;
         leader.may_append(acks)?;
+        let epoch = leader.leader_epoch();
         let infos: Vec<BatchInfo> = batches.iter().map(batch_info).collect();
 
         // A gap fails a group of batches, which `produce_each` then validates separately.
@@ -201,10 +202,19 @@ impl PartitionInner {
             [BatchInfo { stamp: Some(stamp), .. }] if self.continues_from_other_topic(stamp) => BatchCheck::Append,
             _ => self.producers.check(&infos, leader.high_watermark()),
         };
+        let may_repeat_copy = self.copied_end.is_some() && !matches!(verdict, BatchCheck::Duplicate { .. });
+        for batch in batches.iter().filter(|_| may_repeat_copy) {
+            match self.find_copied_original(batch)? {
+                None => {}
+                Some(duplicate) if batches.len() == 1 => return Ok((epoch, duplicate)),
+                // No single result fits a mix of duplicates and new batches.
+                Some(_) => return Err(PartitionError::OutOfOrderSequence { expected: batch.header().base_sequence }),
+            }
+        }
         if verdict == BatchCheck::Append {
             self.check_transactions(&infos)?;
         }
-        Ok((leader.leader_epoch(), verdict))
+        Ok((epoch, verdict))
     }
 
     /// Returns whether the sequences that a batch skips may have gone to another topic, while that had this one's name.

@@ -1,60 +1,94 @@
-//! Drops the producer state that comes from another cluster's batches (M8 in `server/mirror/mod.rs`).
+//! Keeps the producer state that comes from another cluster's batches out of the leader's decisions (M8 in
+//! `server/mirror/mod.rs`).
 //!
 //! Two clusters can allocate the same producer id. A copied batch must then neither be taken for the original of a
-//! local producer's batch, nor fence that producer or its coordinator.
+//! local producer's batch, nor fence that producer or its coordinator. But a producer that has written a copied batch
+//! may also still be running, and send that batch again.
 //!
-//! Only a leader drops this state. A follower, or a replay of the log, records the local batches after the copied ones.
-//! It takes its epochs from the latest batch, so it has the leader's state once it has dropped the copied part itself.
+//! Every replica therefore records the local batches after the copied ones, and takes its epochs from the latest batch.
+//! The leader ignores the copied part, except to find the batch with which it must compare a possible retry.
 
-use super::{BatchWindow, ProducerState, Producers};
-use crate::base::ids::Offset;
+use super::{BatchCheck, BatchEntry, BatchInfo, ProducerState, Producers};
+use crate::base::clock::WallMillis;
+use crate::base::ids::{Offset, ProducerId};
+use crate::base::time::Millis;
 use crate::replication_rules::markers::LastMarker;
 
 impl Producers {
-    /// Forgets the batches and the markers before `own_start`. Open transactions stay, because they need their markers.
-    pub(crate) fn forget_before(&mut self, own_start: Offset) {
-        self.by_id.retain(|id, producer| {
-            let is_kept = producer.forget_before(own_start);
-            if !is_kept {
-                self.history.forget(*id, producer.last_marker);
+    /// Ignores the batches and markers before `end`. Open transactions still count, because they need their markers.
+    pub(crate) fn set_copied_end(&mut self, end: Offset) {
+        self.copied_end = Some(end);
+
+        // The coordinator epochs of two clusters cannot be compared. A snapshot lacks the offset of a marker that a gap
+        // follows. A local producer then keeps its epoch, because a replaced coordinator must stay fenced.
+        for producer in self.by_id.values_mut() {
+            if producer.marker_offset().unwrap_or(producer.last_offset()) < end {
+                producer.coordinator_epoch = -1;
             }
-            is_kept
+        }
+    }
+
+    /// Returns the result that `batch` must get if it has the same records as the copied batch with its producer and
+    /// its sequences. Returns `None` if there is no such batch.
+    ///
+    /// This never applies to a transaction, because only the other cluster's coordinator could have ended it.
+    pub(crate) fn find_copied(&self, batch: &BatchInfo) -> Option<BatchCheck> {
+        let copied_end = self.copied_end.filter(|_| !batch.is_transactional)?;
+        let stamp = batch.stamp?;
+        let first_sequence = stamp.first_sequence?;
+        let producer = self.by_id.get(&stamp.id).filter(|producer| producer.epoch == stamp.epoch)?;
+        let mut copied = producer.window.batches().iter().rev().filter(|entry| entry.last_offset < copied_end);
+        copied.find(|entry| entry.has_sequences(first_sequence, batch.last_offset_delta)).map(BatchEntry::as_duplicate)
+    }
+
+    /// Removes the producers that have been idle for `idle_ms`, and whose last batch is before `end` and has a
+    /// timestamp before `cutoff`.
+    pub(crate) fn expire_copied(
+        &mut self,
+        end: Offset,
+        cutoff: WallMillis,
+        now: Millis,
+        idle_ms: u64,
+        committed: Offset,
+    ) {
+        self.remove_unpinned(committed, |producer| {
+            let is_old = producer.window.last().is_none_or(|batch| batch.timestamp < cutoff.0);
+            is_old && producer.is_before(end) && now.ms_since(producer.appended_at) >= idle_ms
         });
+    }
+
+    /// Returns a producer's state, unless all of it is copied.
+    pub(super) fn find_own(&self, id: ProducerId) -> Option<&ProducerState> {
+        let is_copied = |producer: &ProducerState| self.copied_end.is_some_and(|end| producer.is_before(end));
+        self.by_id.get(&id).filter(|producer| producer.current_txn_first_offset.is_some() || !is_copied(producer))
+    }
+
+    /// Returns a producer's recent batches, without the copied ones.
+    pub(super) fn own_batches<'a>(&self, producer: &'a ProducerState) -> &'a [BatchEntry] {
+        let batches = producer.window.batches();
+        let copied = self.copied_end.map_or(0, |end| batches.partition_point(|batch| batch.last_offset < end));
+        &batches[copied..]
     }
 }
 
 impl ProducerState {
-    /// Returns whether any of this state is still needed.
-    fn forget_before(&mut self, own_start: Offset) -> bool {
+    /// Returns whether all of the producer's batches and markers are before `end`.
+    fn is_before(&self, end: Offset) -> bool {
         // A snapshot has the offset of a marker that follows a batch only in `last_marker`.
-        let marker = if let LastMarker::At(offset) = self.last_marker { Some(offset) } else { None };
-        let last_offset = self.last_offset().max(marker.unwrap_or(Offset(-1)));
+        self.last_offset() < end && self.marker_offset().is_none_or(|marker| marker < end)
+    }
 
-        let mut own = BatchWindow::default();
-        for batch in self.window.batches().iter().filter(|batch| batch.last_offset >= own_start) {
-            own.push(*batch);
-        }
-        self.window = own;
-        if self.window.is_empty() {
-            self.last_unsequenced = Some(last_offset);
-        }
-
-        // The coordinator epochs of two clusters cannot be compared. A snapshot lacks the offset of a marker that a gap
-        // follows. A local producer then keeps its epoch, because a replaced coordinator must stay fenced.
-        if marker.unwrap_or(last_offset) < own_start {
-            self.coordinator_epoch = -1;
-        }
-        last_offset >= own_start || self.current_txn_first_offset.is_some()
+    fn marker_offset(&self) -> Option<Offset> {
+        if let LastMarker::At(offset) = self.last_marker { Some(offset) } else { None }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::{ProducerEpoch, ProducerId};
-    use crate::base::time::Millis;
+    use crate::base::ids::ProducerEpoch;
     use crate::record::{EndTxnMarker, TransactionMarker, TxnOutcome};
-    use crate::replication_rules::producers::{BatchCheck, BatchInfo, ProducerStamp, Rollback, Sequence};
+    use crate::replication_rules::producers::{ProducerStamp, Rollback, Sequence};
 
     const ID: ProducerId = ProducerId(7);
     const OWN_START: Offset = Offset(2);
@@ -90,8 +124,8 @@ mod tests {
         for row in recorded.snapshot_rows() {
             imported.import(&row, Millis(0));
         }
-        recorded.forget_before(OWN_START);
-        imported.forget_before(OWN_START);
+        recorded.set_copied_end(OWN_START);
+        imported.set_copied_end(OWN_START);
         [recorded, imported]
     }
 
@@ -105,7 +139,7 @@ mod tests {
     fn only_a_local_batch_has_duplicates_whatever_the_epoch_of_the_copied_producer() {
         for copied_epoch in [0, 1, 2] {
             let mut log = vec![batch(0, copied_epoch, 0), batch(1, copied_epoch, 1)];
-            assert!(lead_after(&log).iter().all(Producers::is_empty), "epoch {copied_epoch}");
+            assert!(lead_after(&log).iter().all(|producers| !producers.contains(ID)), "epoch {copied_epoch}");
 
             log.push(batch(2, 1, 0));
             let duplicate = BatchCheck::Duplicate { base_offset: Offset(2), last_offset: Offset(2), timestamp: 0 };
@@ -114,6 +148,30 @@ mod tests {
                 assert_eq!(verdicts, [duplicate, BatchCheck::Append], "epoch {copied_epoch}");
             }
         }
+    }
+
+    #[test]
+    fn a_copied_batch_is_found_for_a_comparison_even_after_its_producer_has_continued() {
+        let original = |offset| BatchCheck::Duplicate { base_offset: offset, last_offset: offset, timestamp: 0 };
+        for producers in lead_after(&[batch(0, 1, 40), batch(1, 1, 41), batch(2, 1, 42)]) {
+            let found = [40, 41, 42].map(|sequence| producers.find_copied(&batch(3, 1, sequence)));
+            assert_eq!(found, [Some(original(Offset(0))), Some(original(Offset(1))), None]);
+            assert_eq!(producers.find_copied(&batch(3, 2, 41)), None, "the batch is from another epoch");
+            assert_eq!(producers.find_copied(&BatchInfo { is_transactional: true, ..batch(3, 1, 41) }), None);
+        }
+    }
+
+    #[test]
+    fn a_copied_producer_expires_early_only_if_its_last_batch_is_old() {
+        let is_kept = |end: i64, cutoff: i64, now: u64| {
+            let [mut producers, _] = lead_after(&[BatchInfo { max_timestamp: 500, ..batch(0, 0, 0) }]);
+            producers.expire_copied(Offset(end), WallMillis(cutoff), Millis(now), 10, COMMITTED);
+            !producers.is_empty()
+        };
+        assert!(!is_kept(1, 501, 10));
+        assert!(is_kept(1, 500, 10), "the source still knows this producer");
+        assert!(is_kept(1, 501, 9), "the producer has not been idle for long enough");
+        assert!(is_kept(0, 501, 10), "the batch is this cluster's");
     }
 
     #[test]

@@ -50,11 +50,12 @@
 //!   The controller refuses any promotion while the mirror is marked, unless the operator accepts the loss. Restoring a
 //!   deleted copy that cannot return to its mirror always needs that consent. So does a forced promotion while a leader
 //!   does not respond, because only the next election would show a loss. A later loss is like that of any other topic.
-//! - **M8.** A client's batch is never taken for a duplicate of a copied one, and no copied epoch fences a producer
-//!   or a coordinator. With `is_promoted`, the leader reports `promoted_end`, which lasts as long as the topic. It and
-//!   every later leader drop the producer state from before that end, apart from open transactions. They do the
-//!   same for `adopted_end`, because an adopted stray may come from another cluster. In addition, a mirrored batch
-//!   whose producer id this cluster may still allocate stops the partition.
+//! - **M8.** A client's batch is a duplicate of a copied one only if it has the same checksum, and is refused if the
+//!   two cannot be compared. No copied epoch fences a producer or a coordinator. With `is_promoted`, the leader reports
+//!   `promoted_end`, which lasts as long as the topic. It and every later leader otherwise ignore the producer state
+//!   from before that end, apart from open transactions. They do the same for `adopted_end`, because an adopted stray
+//!   may come from another cluster. In addition, a mirrored batch whose producer id this cluster may still allocate
+//!   stops the partition.
 //! - **M9.** Nothing is written to the source. The command line swaps the roles of two clusters through their admin
 //!   APIs.
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, ProducerEpoch, ProducerId};
+use dohle::base::ledger::Owner;
 use dohle::kafka_wire::ErrorCode;
 use dohle::metadata::mirrors::PartitionWriter;
 use dohle::partition::{Partition, PartitionError, TargetRole};
@@ -220,14 +221,18 @@ fn a_source_cannot_open_any_number_of_transactions() {
 }
 
 /// Returns an idempotent batch of one record. The source and this cluster have both allocated its producer id.
-fn colliding_batch(epoch: i16, sequence: i32) -> Batch {
+fn idempotent_batch(epoch: i16, sequence: i32, value: &[u8]) -> Batch {
     let builder = BatchBuilder::idempotent(ProducerId(7), ProducerEpoch(epoch), sequence);
-    builder.record(now(), None, Some(b"value"), &[]).build()
+    builder.record(now(), None, Some(value), &[]).build()
+}
+
+fn colliding_batch(epoch: i16, sequence: i32) -> Batch {
+    idempotent_batch(epoch, sequence, b"copied")
 }
 
 /// Returns the offset with which a local producer's batch is acknowledged.
 fn produce_colliding(leader: &Arc<Partition>, sequence: i32) -> i64 {
-    leader.produce(vec![colliding_batch(0, sequence)], Acks::Leader).unwrap().base.0
+    leader.produce(vec![idempotent_batch(0, sequence, b"local")], Acks::Leader).unwrap().base.0
 }
 
 fn promote_at(partition: &Arc<Partition>, epoch: i32, end: i64) {
@@ -265,6 +270,52 @@ fn no_leader_mistakes_a_local_producer_for_a_copied_one() {
         cluster.elect(0, 3, 2);
         assert_eq!([0, 1, 2].map(|sequence| produce_colliding(&recovered, sequence)), [3, 4, 5]);
     }
+}
+
+#[test]
+fn every_leader_recognizes_the_retry_of_a_copied_batch() {
+    let mut cluster = Cluster::new(3);
+    cluster.create(0);
+    cluster.elect(0, 1, EPOCH.0);
+    let sent = [40, 41, 42].map(|sequence| colliding_batch(0, sequence));
+    let retry_all = |leader: &Arc<Partition>| {
+        let results = leader.produce_each(sent.to_vec(), Acks::Leader, &Owner::CLUSTER);
+        results.into_iter().map(|result| result.unwrap().base.0).collect::<Vec<_>>()
+    };
+
+    // The source has stored two of the three batches that are in flight.
+    let leader = cluster.broker(1).partition(0);
+    set_writer(&leader, PartitionWriter::Mirror);
+    leader.append_copied(EPOCH, Offset(0), vec![at(0, sent[0].clone()), at(1, sent[1].clone())]).unwrap();
+    promote_at(&leader, EPOCH.0, 2);
+    assert_eq!(retry_all(&leader), [0, 1, 2]);
+    assert_eq!(retry_all(&leader), [0, 1, 2]);
+    cluster.converge(0, 1);
+
+    cluster.kill(NodeId(3));
+    cluster.start(NodeId(3));
+    cluster.open(NodeId(3), 0);
+    let recovered = cluster.broker(3).partition(0);
+    promote_at(&recovered, EPOCH.0, 2);
+    cluster.elect(0, 3, 1);
+    assert_eq!(retry_all(&recovered), [0, 1, 2]);
+    assert_eq!(recovered.log_ends().end, Offset(3));
+}
+
+#[test]
+fn a_possible_retry_of_a_deleted_copied_batch_is_refused() {
+    let (_cluster, leader) = start_alone();
+    let sent = colliding_batch(0, 0);
+    leader.append_copied(EPOCH, Offset(0), vec![at(0, sent.clone())]).unwrap();
+    promote_at(&leader, EPOCH.0, 1);
+    assert_eq!(leader.delete_before(None).unwrap().log_start, Offset(1));
+
+    let error = leader.produce(vec![sent], Acks::Leader).unwrap_err();
+    assert_eq!(error, PartitionError::PossibleRetry { offset: Offset(0) });
+    assert!(!error.code().is_retriable());
+
+    // A client takes a new epoch after such an error.
+    assert_eq!(leader.produce(vec![colliding_batch(1, 0)], Acks::Leader).unwrap().base, Offset(1));
 }
 
 /// Makes a replica the leader in `epoch`, after an unclean election in epoch 2.
