@@ -173,17 +173,26 @@ pub(super) fn removal_impact(image: &Image, id: NodeId) -> proto::RemovedNode {
     removed
 }
 
+/// Returns whether a node is fenced or stopping. It cannot be relied on then, even if it is still a voter or in an ISR.
+fn is_inactive(image: &Image, node: NodeId) -> bool {
+    image.nodes().get(node).is_some_and(|it| !it.is_active())
+}
+
+/// Counts the voters that can fail without losing the quorum, beyond those that have a problem or are down.
+fn count_spare_voters(quorum: &proto::QuorumStatus, is_down: impl Fn(NodeId) -> bool) -> u32 {
+    if quorum.leader.is_none() || quorum.is_reconfiguring {
+        return 0;
+    }
+    let available = quorum.voters.iter().filter(|it| it.problem.is_none() && !is_down(NodeId(it.node_id))).count();
+    let majority = quorum.voters.len() / 2 + 1;
+    available.saturating_sub(majority) as u32
+}
+
 /// Predicts which new problems stopping a node would cause for partitions and the quorum.
 pub(super) fn stop_impact(image: &Image, id: NodeId, quorum: &proto::QuorumStatus) -> proto::CanStopReply {
-    // Another node cannot be relied on while it is starting or stopping, even if it is still a voter or in an ISR.
-    let is_down = |node: NodeId| {
-        let is_inactive = image.nodes().get(node).is_some_and(|it| !it.is_active());
-        node != id && (is_inactive || quorum.unreachable.contains(&node.0))
-    };
-    let counted_voters = || quorum.voters.iter().filter(|voter| voter.problem.is_none()).map(|it| NodeId(it.node_id));
-    let down_voters = counted_voters().filter(|node| is_down(*node)).count() as u32;
-    let tolerance = quorum.failure_tolerance.saturating_sub(down_voters);
-    let is_voter = counted_voters().any(|node| node == id);
+    let is_down = |node: NodeId| node != id && (is_inactive(image, node) || quorum.unreachable.contains(&node.0));
+    let tolerance = count_spare_voters(quorum, is_down);
+    let is_voter = quorum.voters.iter().any(|voter| voter.problem.is_none() && voter.node_id == id.0);
     let keeps_quorum = quorum.leader.is_some() && !quorum.is_reconfiguring && (!is_voter || tolerance > 0);
     let failure_tolerance = tolerance.saturating_sub(is_voter.into());
 
@@ -225,25 +234,27 @@ pub(super) fn quorum(image: &Image, state: &QuorumState) -> proto::QuorumStatus 
     let applied = image.applied().0;
     let mut voters: Vec<_> = state.voters.iter().map(|it| voter(image, it)).collect();
     voters.sort_by(|one, other| (one.node_id, &one.directory_id).cmp(&(other.node_id, &other.directory_id)));
-    let available = voters.iter().filter(|voter| voter.problem.is_none()).count();
-    let majority = voters.len() / 2 + 1;
     // After a voter's disk is replaced, its old identity remains a learner for a few seconds. Hide that learner,
     // because the operator need not act on it.
     let is_healthy_voter = |node_id| voters.iter().any(|voter| voter.node_id == node_id && voter.problem.is_none());
     let learners = state.learners.iter().map(|it| learner(image, it));
     let learners = learners.filter(|it| it.problem.is_none() || !is_healthy_voter(it.node_id)).collect();
-    proto::QuorumStatus {
+    let status = proto::QuorumStatus {
         leader: Some(state.leader),
         term: state.term,
         voters,
         learners,
         applied_index: applied,
-        failure_tolerance: if state.is_reconfiguring { 0 } else { available.saturating_sub(majority) as u32 },
+        failure_tolerance: 0,
         is_reconfiguring: state.is_reconfiguring,
         unreachable: Vec::new(),
         wiped: Vec::new(),
         election_micros: state.election_micros.clone(),
-    }
+    };
+
+    // Contact does not prove that a voter can store entries. One whose disk hangs can stay in contact, but is fenced.
+    let failure_tolerance = count_spare_voters(&status, |node| is_inactive(image, node));
+    proto::QuorumStatus { failure_tolerance, ..status }
 }
 
 /// Builds the status of a quorum that has no leader. Lists the last known voters and the unreachable nodes.

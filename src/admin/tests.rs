@@ -222,6 +222,17 @@ fn quorum_status_has_sorted_voters_and_failure_tolerance() {
 }
 
 #[test]
+fn fenced_voter_in_contact_does_not_count_toward_the_failure_tolerance() {
+    // Node 3 is fenced but still in contact, as when its disk hangs.
+    let image = degraded_image();
+    let state = quorum_state(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), (3, Some(0), 3, "")]);
+    let status = convert::quorum(&image, &state);
+    assert_eq!(status.failure_tolerance, 0);
+    assert!(!convert::stop_impact(&image, NodeId(2), &status).keeps_quorum);
+    assert!(convert::stop_impact(&image, NodeId(3), &status).keeps_quorum);
+}
+
+#[test]
 fn stopping_is_unsafe_while_another_node_only_seems_to_be_running() {
     let state = quorum_state(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), (3, Some(20), 3, "")]);
     let check = |image: &Image, node, unreachable: &[i32]| {
