@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::watch;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use super::convert;
 use super::group_lag::LagMonitor;
@@ -232,12 +232,23 @@ impl NodeHandle {
         if is_rejected && let Some(charged) = charged {
             charged.refund();
         }
-        result.map_err(|error| match error {
-            SubmitError::Rejected(rejection) => to_status(&rejection),
-            SubmitError::Unknown(_) => Status::unknown(error.to_string()),
-            SubmitError::NotReady(_) => Status::unavailable(error.to_string()),
-        })
+        result.map_err(|error| to_submit_status(command, &error))
     }
+}
+
+/// Converts the error of a submitted command. Only a rejection proves that the command will never be committed.
+pub(super) fn to_submit_status(command: &Command, error: &SubmitError) -> Status {
+    let code = match error {
+        SubmitError::Rejected(rejection) => return to_status(rejection),
+        SubmitError::Unknown(_) => Code::Unknown,
+        SubmitError::NotReady(_) => Code::Unavailable,
+    };
+    if matches!(command, Command::DryRun(_)) {
+        return Status::new(code, error.to_string());
+    }
+    let message = format!("{error}; the change may have taken effect, or may still do so");
+    let hint = "once `dohle status` shows a controller, check the current state before you run the command again";
+    Status::new(code, join_hints(message, [hint]))
 }
 
 fn quota_exceeded(user: &str, wait: Duration) -> Status {

@@ -70,7 +70,7 @@ impl Relay {
 }
 
 /// Adds a description of a possible change to an error, before the error's hint.
-pub(super) fn mention_change(status: &Status, change: &str) -> Status {
+fn mention_change(status: &Status, change: &str) -> Status {
     let error = split_hints(status.message()).or_hint("check the current state before you run the command again");
     let message = join_hints(format!("{}; {change}", error.message), error.hints);
     Status::with_metadata(status.code(), message, status.metadata().clone())

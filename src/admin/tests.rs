@@ -2,12 +2,14 @@
 
 use std::sync::Arc;
 
+use super::handle::to_submit_status;
 use super::{changes, convert, rejections, topics};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, PartitionEpoch,
     PartitionIndex, TopicId, Uuid,
 };
+use crate::broker::SubmitError;
 use crate::controller::{
     Command, CreateTopics, CreatedTopic, DeletedTopic, NewTopic, Rejection, RejectionCode, Reply, TopicSummary,
 };
@@ -296,6 +298,23 @@ fn unavailable_voter_is_reported_with_a_reason() {
     assert_eq!(problem(&degraded_image(), (3, Some(60_000), 3, address)), "the node is down");
     let silent = problem(&healthy_image(), (3, Some(60_000), 3, address));
     assert_eq!(silent, "the active controller has no contact with the node");
+}
+
+#[test]
+fn change_that_the_controller_did_not_confirm_may_take_effect() {
+    let rejection = Rejection { code: RejectionCode::UnknownTopicOrPartition, message: "it failed".to_owned() };
+    let rows = [
+        (SubmitError::NotReady("it failed".to_owned()), false, Code::Unavailable, true),
+        (SubmitError::Unknown("it failed".to_owned()), false, Code::Unknown, true),
+        (SubmitError::NotReady("it failed".to_owned()), true, Code::Unavailable, false),
+        (SubmitError::Rejected(rejection), false, Code::NotFound, false),
+    ];
+    for (error, validate_only, code, is_in_doubt) in rows {
+        let command = Command::Readmit { node: NodeId(1) }.dry_run_if(validate_only);
+        let status = to_submit_status(&command, &error);
+        assert_eq!(status.code(), code);
+        assert_eq!(status.message().contains("may have taken effect"), is_in_doubt, "{status}");
+    }
 }
 
 #[test]

@@ -111,7 +111,7 @@ fn parse_list(list: &str) -> Result<Vec<&str>, CliError> {
 async fn probe(node: AdminAddress, world: &World) -> Result<(AdminClient, usize), CliError> {
     let admin = AdminClient::connect_to_node(node, world).await?;
     // The kernel accepts connections for a frozen process, so only a response shows that the node is running.
-    let readiness = admin.call(get_readiness(&admin)).await?;
+    let readiness = admin.call_probe(get_readiness(&admin)).await?;
     Ok((admin, readiness.missing.len()))
 }
 

@@ -35,6 +35,14 @@ pub(super) struct AdminChannel {
     authorization: Option<HeaderValue>,
 }
 
+impl AdminChannel {
+    pub(super) async fn open(connection: Connection, authorization: Option<HeaderValue>) -> io::Result<Self> {
+        let channel =
+            peer_transport::channel_over(connection, peer_transport::Lane::Control).await.map_err(io::Error::other)?;
+        Ok(Self { channel, authorization })
+    }
+}
+
 impl Service<Request<Body>> for AdminChannel {
     type Response = <Channel as Service<Request<Body>>>::Response;
     type Error = <Channel as Service<Request<Body>>>::Error;
@@ -70,9 +78,8 @@ pub(super) async fn log_in(world: &World, address: &str, explicit: Option<Client
     let finish = async |connection: Connection, header: Option<String>, advice: HintedError, is_downgraded: bool| {
         let mut authorization = header.map(HeaderValue::try_from).transpose().map_err(io::Error::other)?;
         authorization.iter_mut().for_each(|value| value.set_sensitive(true));
-        let channel =
-            peer_transport::channel_over(connection, peer_transport::Lane::Control).await.map_err(io::Error::other)?;
-        Ok(Login { channel: AdminChannel { channel, authorization }, advice, is_downgraded })
+        let channel = AdminChannel::open(connection, authorization).await?;
+        Ok(Login { channel, advice, is_downgraded })
     };
     for token in &tokens {
         if let Ok(connection) = token::connect(world, connect(world, address).await?, token).await {

@@ -166,6 +166,17 @@ impl AdminClient {
         self.finish_call(timeout(limit, request).await.ok(), limit)
     }
 
+    /// Awaits a call that helps to select a node. The command's own request has not been sent yet, so an error must not
+    /// suggest that it may have taken effect.
+    pub(super) async fn call_probe<T>(
+        &self,
+        request: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, CliError> {
+        let result = timeout(ADMIN_REQUEST_TIMEOUT, request).await;
+        let result = result.map_err(|_| self.timeout_error(ADMIN_REQUEST_TIMEOUT))?;
+        result.map(Response::into_inner).map_err(|status| self.status_error(&status))
+    }
+
     /// Handles the result of a call, which is `None` if the call took longer than `limit`.
     fn finish_call<T>(&self, result: Option<Result<Response<T>, Status>>, limit: Duration) -> Result<T, CliError> {
         match result {
@@ -174,8 +185,10 @@ impl AdminClient {
                 self.is_incomplete.store(response.metadata().contains_key(INCOMPLETE_HEADER), Ordering::Relaxed);
                 Ok(response.into_inner())
             }
-            Some(Err(status)) => Err(self.status_error(&status)),
-            None => Err(self.timeout_error(limit)),
+            // A node that responds reports an unknown outcome itself. Only a failure of the connection has a source.
+            Some(Err(status)) if status.source().is_none() => Err(self.status_error(&status)),
+            Some(Err(status)) => Err(mention_unknown_outcome(self.status_error(&status))),
+            None => Err(mention_unknown_outcome(self.timeout_error(limit))),
         }
     }
 
@@ -273,6 +286,13 @@ impl AdminClient {
         };
         CliError::new(exit, error)
     }
+}
+
+/// Adds to the error of a call without a response that the node may have received the request. The text has a
+/// condition, because reads and dry runs take the same path as changes.
+fn mention_unknown_outcome(mut error: CliError) -> CliError {
+    error.message += "; if the request was a change, it may have taken effect, or may still do so";
+    error
 }
 
 /// Converts `http://HOST:PORT/`, as used by health probes and browsers, to `HOST:PORT`. Rejects other schemes.
@@ -397,6 +417,26 @@ mod tests {
             assert_eq!(result.err().map(|error| error.exit), Some(Exit::CannotConnect), "{addresses}");
             assert_eq!(started_at.elapsed().as_secs(), expected_seconds, "{addresses}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_without_a_response_may_have_taken_effect() {
+        let (client, server) = duplex(64 * 1024);
+        let connection: Connection = Box::new(UnreadStream { client, _server: server });
+        let channel = AdminChannel::open(connection, None).await.unwrap();
+        let login = Login { channel, advice: HintedError::default(), is_downgraded: false };
+        let address = BUSY_NODE.to_owned();
+        let admin = AdminClient { address, login, is_stale: false.into(), is_incomplete: false.into() };
+        let describe = |status: Option<Status>| {
+            let result = admin.finish_call::<()>(status.map(Err), Duration::from_secs(15));
+            result.unwrap_err().message
+        };
+
+        let doubt = "if the request was a change, it may have taken effect, or may still do so";
+        assert_eq!(describe(None), format!("timed out after 15s waiting for a response from busy:9094; {doubt}"));
+        let lost = Status::from_error(Box::new(io::Error::other("connection reset")));
+        assert_eq!(describe(Some(lost)), format!("no response from busy:9094: connection reset; {doubt}"));
+        assert_eq!(describe(Some(Status::unavailable("nothing was changed"))), "nothing was changed");
     }
 
     #[test]

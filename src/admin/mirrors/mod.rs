@@ -146,8 +146,7 @@ impl Mirrors for MirrorsService {
         let (image, mirror) = self.find_current(&request.name).await?;
         let promotion = Box::pin(promotion::prepare(&self.node, image, mirror, &request)).await?;
         if let Some(command) = promotion.command {
-            let result = self.node.submit_or_validate(command, &origin, request.validate_only).await;
-            result.map_err(|status| promotion::explain_submit_error(status, &request))?;
+            self.node.submit_or_validate(command, &origin, request.validate_only).await?;
         }
         Ok(Response::new(ChangedMirror { name: request.name, topics: promotion.topics, warnings: promotion.warnings }))
     }

@@ -12,7 +12,6 @@ use tonic::{Code, Status};
 
 use crate::admin::handle::NodeHandle;
 use crate::admin::mirror_status::{Observation, decode_topic_id, list_topics, observe};
-use crate::admin::session::mention_change;
 use crate::base::counts::count_of;
 use crate::base::ids::TopicId;
 use crate::base::quote::{excerpt, shorten};
@@ -105,17 +104,6 @@ pub(super) async fn prepare(
         accepts_loss: request.accept_loss,
     };
     Ok(Promotion { command: Some(command), topics: selection.names, warnings })
-}
-
-/// Adds to the error of a submitted promotion that it may still be committed, unless the controller has rejected it.
-pub(super) fn explain_submit_error(status: Status, request: &PromoteMirrorRequest) -> Status {
-    let is_in_doubt = matches!(status.code(), Code::Unavailable | Code::Unknown);
-    if request.validate_only || !is_in_doubt {
-        return status;
-    }
-    let hint = format!("once `dohle status` shows a controller, check `dohle mirror status {}`", request.name);
-    let hinted = Status::with_metadata(status.code(), join_hints(status.message(), [hint]), status.metadata().clone());
-    mention_change(&hinted, "the promotion may have taken effect, or may still do so")
 }
 
 /// Fails unless the copies among `topics`, and the topics that store their offsets, have leaders that respond.
@@ -393,23 +381,6 @@ mod tests {
         for obstacles in [all, shortened] {
             let error = refuse_obstacles(fixture.mirror(), &obstacles).unwrap_err();
             assert!(error.message().contains("and 15 more"), "{error}");
-        }
-    }
-
-    #[test]
-    fn a_promotion_that_the_controller_did_not_confirm_may_take_effect() {
-        let rows = [
-            (Code::Unavailable, false, true),
-            (Code::Unknown, false, true),
-            (Code::Unavailable, true, false),
-            (Code::FailedPrecondition, false, false),
-        ];
-        for (code, validate_only, is_in_doubt) in rows {
-            let request = PromoteMirrorRequest { name: "standby".to_owned(), validate_only, ..Default::default() };
-            let error = explain_submit_error(Status::new(code, "it failed"), &request);
-            assert_eq!(error.code(), code);
-            assert_eq!(error.message().contains("may have taken effect"), is_in_doubt, "{error}");
-            assert_eq!(error.message().contains("`dohle mirror status standby`"), is_in_doubt, "{error}");
         }
     }
 

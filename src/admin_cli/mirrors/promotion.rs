@@ -1,6 +1,5 @@
 //! `dohle mirror promote`, planned or forced. The node decides whether a planned promotion is safe.
 
-use std::error::Error;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -15,7 +14,7 @@ use crate::admin_cli::target::{AdminClient, render};
 use crate::admin_cli::usage::{format_age, or_unknown};
 use crate::base::counts::count_of;
 use crate::base::time::to_millis;
-use crate::cli_core::console::{Console, Output, TextTable, printable};
+use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::{
     ChangedMirror, DemotedEnd, LateRecords, MirrorStatus, MirrorTopicStatus, PromoteMirrorRequest,
@@ -156,23 +155,14 @@ pub(super) async fn start(
         demoted_ends: demotion.map(|demotion| demotion.ends).unwrap_or_default(),
         validate_only: args.dry_run.is_set(),
     };
-
-    // A node that responds reports an unknown outcome itself. Only a failure of the connection has a source.
-    let mut has_responded = false;
-    let call = Box::pin(async {
-        let mut client = new_client(admin);
-        let response = client.promote(request).await;
-        has_responded = response.as_ref().err().is_none_or(|status| status.source().is_none());
-        response
-    });
-    let result = admin.call_slow(args.time_limit() + PROMOTION_CHECK_MARGIN, call).await;
-    if has_responded || args.dry_run.is_set() {
-        return result;
+    let mut client = new_client(admin);
+    let call = Box::pin(client.promote(request));
+    match admin.call_slow(args.time_limit() + PROMOTION_CHECK_MARGIN, call).await {
+        Err(error) if error.exit == Exit::CannotConnect && !args.dry_run.is_set() => {
+            Err(error.with_hint(format!("check `dohle mirror status {}`", args.name)))
+        }
+        result => result,
     }
-    result.map_err(|mut error| {
-        error.message += "; the promotion may have taken effect, or may still do so";
-        error.with_hint(format!("check `dohle mirror status {}`", args.name))
-    })
 }
 
 /// Returns the node's warnings about a forced promotion as further lines, so that the prompt can show them.
