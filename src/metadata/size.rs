@@ -13,6 +13,7 @@ use super::configs::{ConfigScope, ELECTION_KEYS};
 use super::deleted::RestorableTopic;
 use super::limits::MAX_ESSENTIAL_VALUE_BYTES;
 use super::mirrors::Mirror;
+use super::partitions::Partition;
 use super::quotas::QuotaEntity;
 use super::topics::Topic;
 use super::users::ScramCredential;
@@ -20,7 +21,14 @@ use super::users::ScramCredential;
 /// The cost of a topic without its name and partitions. It appears in several indexes.
 const TOPIC_BYTES: usize = 512;
 
-/// The cost of a partition, or of a setting, ACL, credential or quota without its text.
+/// The cost of a partition, which is 144 bytes on a 64-bit machine.
+/// It may differ between releases, because no snapshot or hash contains the sums.
+const PARTITION_BYTES: usize = size_of::<Partition>() + REPLICA_LIST_BYTES;
+
+/// The allocation for a partition's list of replicas, which has two reference counts and room for four node ids.
+const REPLICA_LIST_BYTES: usize = 32;
+
+/// The cost of a setting, ACL, credential or quota without its text.
 const ENTRY_BYTES: usize = 128;
 
 /// Returns the size of a topic with its partitions and settings, or of a group's settings. Returns `None` if the image
@@ -52,7 +60,7 @@ pub(super) fn topic(topic: &Topic) -> usize {
 }
 
 pub(super) fn partitions(count: usize) -> usize {
-    count * ENTRY_BYTES
+    count * PARTITION_BYTES
 }
 
 /// A deleted topic has the size that it had before, so neither its deletion nor its restoration grows the metadata.
