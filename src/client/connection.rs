@@ -1,8 +1,8 @@
 //! A pipelined connection to one broker. Requests are sent without waiting, and responses arrive in the same order.
 //!
 //! Each response must carry the correlation id of the oldest in-flight request. A response that is mismatched,
-//! malformed or late closes the connection, which fails all its requests. If nobody waits for the late response any
-//! more, the connection only stops counting as open, so that it needs no timer of its own.
+//! malformed or late closes the connection, which fails all its requests. The connection has no timer of its own. If
+//! the caller has stopped waiting for a late response, the connection therefore only stops counting as open.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::marker::PhantomData;
