@@ -62,32 +62,6 @@ pub fn enter_namespace(test: &str) -> bool {
     may_mount
 }
 
-/// Returns whether a node in a temporary directory recognizes that directory after a restart (T8).
-fn is_place_known() -> bool {
-    let dir = TempDir::new().unwrap();
-    dohle::host::world().disk.locate(dir.path()).is_some()
-}
-
-/// Returns true if nodes have a known place here. Otherwise runs `test` on tmpfs, and returns false.
-pub fn enter_known_place(test: &str) -> bool {
-    if is_place_known() {
-        return true;
-    }
-    if enter_namespace(test) {
-        skip("this kernel does not identify a directory on tmpfs");
-    }
-    false
-}
-
-/// Returns true if nodes have no known place here. Otherwise runs `test` on overlayfs, and returns false.
-pub fn enter_unknown_place(test: &str) -> bool {
-    let runs_here = std::env::var_os(MAY_MOUNT).is_some() || !is_place_known();
-    if !runs_here {
-        rerun_on("overlay", &[test]);
-    }
-    runs_here
-}
-
 /// Mounts an empty tmpfs of the given size at `dir`.
 pub fn mount(dir: &Path, mebibytes: usize) {
     std::fs::create_dir_all(dir).unwrap();

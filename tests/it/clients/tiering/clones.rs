@@ -7,12 +7,11 @@ use std::time::UNIX_EPOCH;
 
 use super::store::{Store, file_name};
 use super::topic::{JOBS, LATEST, Topic};
-use super::{SETTINGS, wait_for_problems, wait_for_status};
+use super::{SETTINGS, claim, wait_for_problems, wait_for_status};
 use crate::clients::findings::run;
 use crate::clients::mirroring::topics::trim;
 use crate::cluster::Cluster;
 use crate::health::dohle;
-use crate::mounts;
 use crate::process::poll_until;
 
 /// Creates two directories that a node cannot distinguish by their creation times, which it reads in milliseconds.
@@ -66,11 +65,6 @@ impl Twins {
 }
 
 #[track_caller]
-fn claim(cluster: &Cluster, command: &str) {
-    poll_until("the claim succeeds", || dohle(cluster, 1, command), |(code, _)| *code == Some(0));
-}
-
-#[track_caller]
 fn stop_and_recover(cluster: &mut Cluster) {
     cluster.stop(1);
     recover(cluster);
@@ -85,10 +79,6 @@ fn recover(cluster: &Cluster) {
 
 #[test]
 fn a_clone_that_runs_alone_cannot_damage_the_original() {
-    let test = "clients::tiering::clones::a_clone_that_runs_alone_cannot_damage_the_original";
-    if !mounts::enter_known_place(test) {
-        return;
-    }
     let store = Store::new();
     let Twins { mut original, mut clone, topic, inherited } = Twins::start(&store);
     let data = store.list_with("log");
@@ -105,13 +95,15 @@ fn a_clone_that_runs_alone_cannot_damage_the_original() {
     let lost: Vec<&PathBuf> = inherited.iter().filter(|path| !path.exists()).collect();
     assert!(lost.is_empty(), "{lost:?}");
 
-    // The original has restarted in its place, so it needs only the directory back.
     original.restart(1);
-    wait_for_status(&original, "the original is foreign", |status| {
-        status["ownership"] == "foreign" && status["keeps_inherited"] == false
-    });
+    wait_for_status(&original, "the original is foreign", |status| status["ownership"] == "foreign");
     topic.wait_for_start(0);
+
+    // One claim gives the original its directory back, and confirms it after its restart.
     claim(&original, "remote claim --accept-loss --yes");
+    wait_for_status(&original, "the original is confirmed", |status| {
+        status["ownership"] == "sole" && status["keeps_inherited"] == false
+    });
     wait_for_problems(&original, "--data", &[]);
 }
 
@@ -218,26 +210,31 @@ fn inherited_objects_are_deleted_after_a_claim() {
 }
 
 #[test]
-fn a_restart_in_an_unknown_place_counts_as_a_reboot() {
-    if !mounts::enter_unknown_place("clients::tiering::clones::a_restart_in_an_unknown_place_counts_as_a_reboot") {
-        return;
-    }
+fn a_full_restart_keeps_the_older_objects_until_a_claim() {
     let store = Store::new();
     let mut cluster = store.start_node(&[]);
-    Topic::create_tiered(&cluster, 3);
+    let mut topic = Topic::create_tiered(&cluster, 3);
     store.wait_for_segments(2);
     let data = store.list_with("log");
 
-    // A clone could replace the volume at this point, and the node would see no difference.
+    // The machine could be replaced by a snapshot with its memory at this point, and the node would see no difference.
     cluster.stop(1);
     cluster.restart(1);
     wait_for_status(&cluster, "the cluster owns the directory, but keeps what it has inherited", |status| {
         status["ownership"] == "sole" && status["keeps_inherited"] == true
     });
+
+    // Uploads, local retention and reads need no operator.
+    topic.append(1);
+    topic.wait_until_tiered();
+    topic.wait_for_start(0);
+
     trim(&cluster, JOBS, 10);
     wait_for_status(&cluster, "unused records are kept", |status| status["kept_bytes"].as_u64() > Some(0));
-    assert_eq!(store.list_with("log"), data);
+    assert!(data.iter().all(|path| path.exists()), "{data:?}");
 
     claim(&cluster, "remote claim --yes");
-    store.wait_for_segments(1);
+    store.wait_for_segments(2);
+    assert!(!data[0].exists());
+    topic.wait_for_start(10);
 }

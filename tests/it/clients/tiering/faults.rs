@@ -9,13 +9,12 @@ use dohle::kafka_wire::ErrorCode;
 
 use super::store::{Store, file_name};
 use super::topic::{EARLIEST, EARLIEST_LOCAL, JOBS, LATEST_TIERED, Topic, assert_consumes};
-use super::{SETTINGS, wait_for_problems, wait_for_status};
+use super::{SETTINGS, claim, wait_for_problems, wait_for_status};
 use crate::clients::failover::next_record;
 use crate::clients::findings::run;
 use crate::clients::mirroring::topics::trim;
 use crate::cluster::Cluster;
 use crate::health::{dohle, json_at, wait_for_sample};
-use crate::mounts;
 use crate::process::poll_until;
 
 /// An object that a test has damaged, with its original contents.
@@ -107,6 +106,7 @@ fn check_damage(cluster: &mut Cluster, store: &Store, topic: &Topic) {
     let notes = data[0].with_file_name("notes.txt");
     fs::write(&notes, "not an object of the cluster").unwrap();
     cluster.restart(1);
+    claim(cluster, "remote claim --yes");
 
     // Without its segment list, every object of the partition could be mistaken for garbage.
     topic.assert_unreadable(0);
@@ -145,10 +145,6 @@ fn wait_for_ownership(cluster: &Cluster, ownership: &str) {
 
 #[test]
 fn a_cluster_on_a_copy_of_the_disks_cannot_damage_the_original() {
-    let test = "clients::tiering::faults::a_cluster_on_a_copy_of_the_disks_cannot_damage_the_original";
-    if !mounts::enter_known_place(test) {
-        return;
-    }
     let store = Store::new();
     let mut original = store.start_node(&[]);
     let mut topic = Topic::create_tiered(&original, 3);
@@ -181,18 +177,20 @@ fn a_cluster_on_a_copy_of_the_disks_cannot_damage_the_original() {
     store.wait_until_settled();
     assert_eq!(store.list_with("log"), data);
 
-    // The original goes on uploading. It deletes no object, because the copy might still need it.
-    topic.append(1);
+    // The original goes on uploading. It deletes no object, because the copy might still need it. The trim includes a
+    // segment from after the restart, which only the conflict protects.
+    topic.append(2);
     topic.wait_until_tiered();
     topic.wait_for_start(0);
-    trim(&original, JOBS, 10);
+    let uploaded = store.list_with("log");
+    trim(&original, JOBS, 30);
     store.wait_until_settled();
-    assert!(data[0].exists());
+    assert!(data.iter().chain(&uploaded).all(|path| path.exists()), "{uploaded:?}");
 
     copy.stop(1);
-    poll_until("the claim succeeds", || dohle(&original, 1, "remote claim --yes"), |(code, _)| *code == Some(0));
+    claim(&original, "remote claim --yes");
     wait_for_ownership(&original, "sole");
-    store.wait_for_segments(2);
+    store.wait_for_segments(1);
     assert!(!data[0].exists());
     wait_for_problems(&original, "--data", &[]);
 }

@@ -4,6 +4,7 @@ use dohle::kafka_wire::ErrorCode;
 use rdkafka::admin::{NewTopic, TopicReplication};
 use rdkafka::error::RDKafkaErrorCode;
 
+use super::claim;
 use super::store::Store;
 use super::topic::{
     BATCH_INTERVAL_MS, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD, JOBS, LATEST_TIERED, SEGMENT_SETTINGS, TIERED, Topic,
@@ -14,7 +15,6 @@ use crate::clients::{create_topic, try_create_topic};
 use crate::cluster::Cluster;
 use crate::kafka_api::wire::now;
 use crate::kafka_api::{SET, TOPIC, WireClient, alter, change};
-use crate::mounts;
 use crate::process::poll_until;
 
 #[track_caller]
@@ -83,10 +83,6 @@ fn check_switching_off_and_on(cluster: &Cluster, store: &Store, topic: &mut Topi
 
 #[test]
 fn remote_records_stay_until_retention_or_an_operator_deletes_them() {
-    let test = "clients::tiering::lifecycle::remote_records_stay_until_retention_or_an_operator_deletes_them";
-    if !mounts::enter_known_place(test) {
-        return;
-    }
     let store = Store::new();
     let mut cluster = store.start_node(&[]);
     let mut topic = check_switching_on(&cluster, &store);
@@ -97,6 +93,7 @@ fn remote_records_stay_until_retention_or_an_operator_deletes_them() {
     store.wait_until_settled();
     cluster.kill(1);
     cluster.restart(1);
+    claim(&cluster, "remote claim --yes");
     run(&cluster, 1, "topic restore jobs");
     topic.wait_for_start(40);
 

@@ -4,7 +4,8 @@
 //! - `lifecycle.rs`: retention, DeleteRecords, switching tiering on and off, and deleting a topic.
 //! - `replicas.rs`: followers, new and rebuilt replicas, leader changes, and a node with the wrong directory.
 //! - `faults.rs`: a store that is away or damaged, and a copy of the cluster's disks.
-//! - `clones.rs`: a clone with the same bytes and creation time, which runs while the original is stopped.
+//! - `clones.rs`: a clone with the same bytes and creation time, which runs while the original is stopped, and a
+//!   restart of all brokers, which looks the same.
 //! - `restore.rs`: `dohle cluster restore`.
 //! - `lost_metadata.rs`: old backups and new clusters, which do not know that a topic was tiered.
 //! - `refused_claims.rs`: the cases in which `dohle remote claim` would lose records.
@@ -30,7 +31,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, LONG_SESSION};
-use crate::health::json_at;
+use crate::health::{dohle, json_at};
 use crate::process::poll_until;
 use crate::security::commands::shell;
 
@@ -51,6 +52,13 @@ const SETTINGS: [&str; 7] = [
 #[track_caller]
 fn wait_for_status(cluster: &Cluster, what: &str, is_done: impl Fn(&Value) -> bool) {
     poll_until(what, || json_at(cluster.admin(1), "remote status"), is_done);
+}
+
+/// Repeats a `dohle remote claim` on the first node until it succeeds. After all brokers have been stopped, a test must
+/// do so before it checks which of the older objects are deleted, because the cluster would keep all of them (T9).
+#[track_caller]
+fn claim(cluster: &Cluster, command: &str) {
+    poll_until("the claim succeeds", || dohle(cluster, 1, command), |(code, _)| *code == Some(0));
 }
 
 /// Waits until `dohle remote check` reports problems with exactly these files, and returns its report.
