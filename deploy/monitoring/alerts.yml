@@ -17,13 +17,23 @@ groups:
           description: "Clients are failing, or records are at risk. Run `dohle status` to see what to do."
 
       - alert: DohleWarningFinding
-        expr: max by (job, id) (dohle_findings{job="dohle", severity="warning"}) > 0
+        expr: max by (job, id) (dohle_findings{job="dohle", severity="warning", id!="remote_objects_kept"}) > 0
         for: 10m
         labels:
           severity: warning
         annotations:
           summary: "The cluster has the warning {{ $labels.id }}."
           description: "The cluster needs attention. Run `dohle status` to see what to do."
+
+      # This warning follows an ordinary restart and never ends by itself, so its alert names the remedy.
+      - alert: DohleRemoteObjectsKept
+        expr: max by (job, id) (dohle_findings{job="dohle", id="remote_objects_kept"}) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "All brokers were stopped at the same time, so the remote store keeps unused records."
+          description: "Clients are not affected. Unless this is a clone of a needed cluster, run `dohle remote claim`."
 
       # No finding can report this, because Prometheus may be unable to scrape any node.
       - alert: DohleNodeDown

@@ -67,9 +67,9 @@ Examples:
 First stop every other cluster that was started from a copy of this one's disks. This cluster will delete the objects
 that only those clusters use.
 
-After all brokers have rebooted, moved or restarted on unrecognized volumes at once, a cluster cannot prove that it is
-not a clone, and keeps the objects that it has inherited. Run this command to confirm that no other copy of the cluster
-needs them.
+After all brokers were stopped at the same time, which includes a restart of the only broker, a cluster cannot rule out
+that it is a clone, and keeps its older objects. Run this command to confirm that no other copy of the cluster needs
+them.
 
 Examples:
   dohle remote claim --dry-run
@@ -165,7 +165,9 @@ fn format_status(status: &RemoteStatus) -> String {
     info.push(["ownership".into(), or_none(&status.ownership)]);
     if status.keeps_inherited {
         let unused = status.kept_bytes.map_or_else(String::new, |bytes| format!(" ({} unused)", format_size(bytes)));
-        info.push(["inherited".into(), format!("kept until `dohle remote claim`{unused}")]);
+        let explanation =
+            format!("all brokers were stopped, so older objects are kept until `dohle remote claim`{unused}");
+        info.push(["inherited".into(), explanation]);
     }
     info.push(["keeper".into(), id_or_none(status.keeper)]);
     info.push(["backup".into(), describe_age(status.backup_age_ms)]);
@@ -309,7 +311,9 @@ mod tests {
     fn the_status_shows_inherited_objects_only_while_they_are_kept() {
         assert!(!format_status(&RemoteStatus::default()).contains("inherited"));
         let status = RemoteStatus { keeps_inherited: true, kept_bytes: Some(2_048), ..RemoteStatus::default() };
-        assert_has_lines(&format_status(&status), &["inherited kept until `dohle remote claim` (2.0KiB unused)"]);
+        let line =
+            "inherited all brokers were stopped, so older objects are kept until `dohle remote claim` (2.0KiB unused)";
+        assert_has_lines(&format_status(&status), &[line]);
     }
 
     #[test]

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use super::clock::WallMillis;
-use super::ids::{DirectoryPlace, Uuid};
+use super::ids::Uuid;
 
 pub trait Disk: Send + Sync + 'static {
     /// Opens or creates a file, depending on the mode.
@@ -68,11 +68,6 @@ pub trait Disk: Send + Sync + 'static {
 
     /// Returns when a directory was created, if its file system records that. Programs that copy files cannot set it.
     fn created_at(&self, _dir: &Path) -> Option<WallMillis> {
-        None
-    }
-
-    /// Returns where a directory is, or `None` if nothing would distinguish it from a clone that replaces it.
-    fn locate(&self, _dir: &Path) -> Option<DirectoryPlace> {
         None
     }
 

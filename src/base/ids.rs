@@ -172,18 +172,6 @@ impl PartitionEpoch {
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Uuid(pub [u8; 16]);
 
-/// Identifies a directory during one boot of one machine. No file holds it, so a copy of the directory has another.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct DirectoryPlace {
-    /// The kernel's boot id.
-    pub boot: Uuid,
-    pub device: u64,
-    pub inode: u64,
-    /// Stays the same only while the file system stays mounted. The device number is not enough, because a clone that
-    /// is mounted after its original was unmounted often gets the same one.
-    pub volume: u64,
-}
-
 /// Orders ids by their bytes. A derived implementation would call `memcmp` at each step of a map lookup.
 impl Ord for Uuid {
     fn cmp(&self, other: &Self) -> Ordering {

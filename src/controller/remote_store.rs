@@ -4,7 +4,8 @@
 //! above all the proof of *continuity*, which shows that the cluster is not a clone of itself:
 //!
 //! - The brokers that run when the directory is created, or when an operator claims it, are *known*.
-//! - A broker remains known if it restarts in the same place. After any other restart, it is not known.
+//! - A broker that restarts is no longer known. Nothing on its machine could show that it is the original, because a
+//!   virtual machine that is resumed from a snapshot even has the same boot and the same mounts.
 //! - While a known broker runs, all running brokers become known. This is checked at each registration and each claim.
 //! - If a claim finds no known broker running, the cluster has *inherited* all objects, and the running brokers become
 //!   the only known ones. A later clone of this cluster therefore inherits what this one uploads.
@@ -81,21 +82,18 @@ pub(super) fn take(draft: &mut Draft<'_>, node: NodeId, number: u64, token: u64,
 }
 
 /// Decides whether the process that has just registered as `node` is known. This cannot wait for the next claim,
-/// because all brokers may reboot in turn before it, for example while the store is down.
+/// because all brokers may restart in turn before it, for example while the store is down.
 pub(super) fn note_registration(draft: &mut Draft<'_>, node: NodeId, earlier: Option<&Registration>) {
     let image = draft.image();
     let Some(registered) = image.nodes().get(node).filter(|_| image.remote().store().is_some()) else { return };
-    let has_stayed = earlier.is_some_and(|earlier| registered.registration.is_in_place_of(earlier));
     let is_copy = earlier.is_some_and(|earlier| registered.registration.is_copy_of(earlier));
     let running = find_running(draft, node);
     change_store(draft, |store| {
         let mut next = store.clone();
-        if !has_stayed {
-            next.known_brokers.remove(&node);
-        }
+        next.known_brokers.remove(&node);
         let has_proof = next.pass_on_proof(&running);
 
-        // No reboot explains copied files. Such a cluster does not compete, so the original's uploads never stop.
+        // No restart explains copied files. Such a cluster does not compete, so the original's uploads never stop.
         if is_copy && !has_proof {
             next.is_forked |= next.ownership != Ownership::Foreign;
             next = next.surrendered();

@@ -14,15 +14,15 @@ use rustix::io::{Errno, ReadWriteFlags};
 use rustix::process::{Resource, getrlimit};
 use tracing::info;
 
-use super::volume::{self, TMPFS};
 use crate::base::clock::WallMillis;
 use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
-use crate::base::ids::{DirectoryPlace, Uuid};
+use crate::base::ids::Uuid;
 
 /// The file in which Linux exposes the id of the current boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
-/// The `statfs` magic number of ramfs (linux/magic.h).
+/// The `statfs` magic numbers of tmpfs and ramfs (linux/magic.h).
+const TMPFS: u32 = 0x0102_1994;
 const RAMFS: u32 = 0x8584_58f6;
 
 #[derive(Default)]
@@ -118,16 +118,6 @@ impl Disk for SystemDisk {
         let millis = created.duration_since(UNIX_EPOCH).ok()?.as_millis();
         // Some file systems report 0 instead of no time.
         i64::try_from(millis).ok().filter(|millis| *millis > 0).map(WallMillis)
-    }
-
-    fn locate(&self, dir: &Path) -> Option<DirectoryPlace> {
-        // Only the creation time distinguishes a directory from a deleted one that has had the same inode.
-        self.created_at(dir)?;
-
-        let metadata = fs::metadata(dir).ok()?;
-        let device = metadata.dev();
-        let volume = volume::identify(dir, device)?;
-        Some(DirectoryPlace { boot: self.boot_id().ok()?.0, device, inode: metadata.ino(), volume })
     }
 
     fn max_open_files(&self) -> Option<usize> {
@@ -282,11 +272,6 @@ mod tests {
     fn sync_dir_succeeds_if_unsupported() {
         assert_eq!(fs::File::open("/proc").unwrap().sync_all().unwrap_err().kind(), io::ErrorKind::InvalidInput);
         SystemDisk::default().sync_dir(Path::new("/proc")).unwrap();
-    }
-
-    #[test]
-    fn a_directory_on_an_unsupported_file_system_has_no_place() {
-        assert_eq!(SystemDisk::default().locate(Path::new("/proc")), None);
     }
 
     #[test]

@@ -23,7 +23,6 @@ mod stdin;
 mod store;
 mod terminal;
 mod text_file;
-mod volume;
 mod workers;
 
 use std::sync::Arc;

@@ -27,8 +27,8 @@ use super::{StateHash, columns};
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
 use crate::base::ids::{
-    BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, DirectoryPlace, IncarnationId, LeaderEpoch, LogEnd, LogState,
-    MetadataIndex, NodeId, Offset, PartitionIndex, ProducerId, TopicId, Uuid,
+    BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState, MetadataIndex,
+    NodeId, Offset, PartitionIndex, ProducerId, TopicId, Uuid,
 };
 use crate::base::ledger::Owner;
 use crate::config::Roles;
@@ -511,7 +511,6 @@ pub(crate) fn encode_registration(node: NodeId, epoch: BrokerEpoch, it: &Registr
         max_feature_level: it.max_feature_level.0,
         has_remote_store: it.has_remote_store,
         directory_created_ms: it.directory_created_at.map(|at| at.0),
-        place: it.place.map(encode_place),
         registered_ms: 0, // set only when encoding a `NodeRegistered` record
     }
 }
@@ -547,16 +546,7 @@ pub(crate) fn decode_registration(it: proto::NodeRegistered) -> Result<Registrat
         max_feature_level: FeatureLevel(it.max_feature_level),
         has_remote_store: it.has_remote_store,
         directory_created_at: it.directory_created_ms.map(WallMillis),
-        place: it.place.as_ref().map(decode_place).transpose()?,
     })
-}
-
-fn encode_place(it: DirectoryPlace) -> proto::DirectoryPlace {
-    proto::DirectoryPlace { boot_id: id(it.boot), device: it.device, inode: it.inode, volume: it.volume }
-}
-
-fn decode_place(it: &proto::DirectoryPlace) -> Result<DirectoryPlace, MalformedRecord> {
-    Ok(DirectoryPlace { boot: uuid(&it.boot_id, "boot_id")?, device: it.device, inode: it.inode, volume: it.volume })
 }
 
 fn encode_listener(it: &BrokerEndpoint) -> proto::Listener {

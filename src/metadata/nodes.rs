@@ -17,8 +17,7 @@ use super::hash::{Digest, DigestKind};
 use super::record::FeatureLevel;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
-    BrokerEpoch, DirectoryId, DirectoryPlace, IncarnationId, LeaderEpoch, LogEnd, LogState, NodeId, Offset,
-    PartitionIndex, TopicId,
+    BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionIndex, TopicId,
 };
 use crate::config::Roles;
 use crate::config::listener::Protocol;
@@ -82,9 +81,6 @@ pub struct Registration {
     /// When the data directory was created, which differs in a copy of its files (T8). Only a node with
     /// `dohle.remote.url` reports it, and only if its file system records it.
     pub directory_created_at: Option<WallMillis>,
-    /// Where the data directory is, which differs even in a clone of its volume (T8). Only a node with
-    /// `dohle.remote.url` reports it, and only if the operating system offers evidence of that difference.
-    pub place: Option<DirectoryPlace>,
 }
 
 /// The way in which a node's previous process run ended. No election depends on it, because brokers report each log.
@@ -184,7 +180,6 @@ impl Registration {
             max_feature_level: FeatureLevel(1),
             has_remote_store: false,
             directory_created_at: None,
-            place: None,
         }
     }
 }
@@ -201,13 +196,6 @@ impl Registration {
         self.shares_disk_with(earlier) && times.is_some_and(|(own, other)| own != other)
     }
 
-    /// Returns whether this node provably runs from the very directory from which `earlier` ran. The creation times
-    /// count too, because a file system gives the inode of a deleted directory to a new one.
-    pub(crate) fn is_in_place_of(&self, earlier: &Self) -> bool {
-        let is_same_place = self.place.is_some() && self.place == earlier.place;
-        is_same_place && self.directory_created_at == earlier.directory_created_at && self.shares_disk_with(earlier)
-    }
-
     fn digest(&self, digest: Digest) -> Digest {
         let roles = u32::from(self.roles.controller) << 1 | u32::from(self.roles.broker);
         let digest = digest.bytes(&self.incarnation.0.0).pair(self.boot as u32, roles);
@@ -220,9 +208,6 @@ impl Registration {
         let digest = digest.bytes(self.peer_address.as_bytes()).bytes(self.admin_address.as_bytes());
         let digest = self.rack.iter().fold(digest, |digest, rack| digest.bytes(rack.as_bytes()));
         let digest = self.directory_created_at.iter().fold(digest, |digest, at| digest.word(at.0 as u64));
-        let digest = self.place.iter().fold(digest, |digest, place| {
-            digest.bytes(&place.boot.0).word(place.device).word(place.inode).word(place.volume)
-        });
         digest.bytes(self.version.as_bytes()).pair(self.has_remote_store.into(), self.max_feature_level.0)
     }
 }

@@ -67,11 +67,10 @@
 //!   `verified_index` is the index of the claim before the last verified one, so that the loser has had a whole round
 //!   to leave its notice.
 //!
-//!   A claim proves *continuity* if a broker is running that is known to belong to the cluster: it has run together
-//!   with another such broker, and has since restarted only in the same place, if at all. That takes positive evidence
-//!   that its file system has stayed mounted (`host/volume.rs`). Without it, the place is *unknown*, and a restart
-//!   counts as a reboot. A cluster that starts from copied files without such a broker, or from recovered metadata,
-//!   acts as if it had lost.
+//!   A claim proves *continuity* only if a *known* broker has kept running. Every restart makes a broker unknown until
+//!   it runs together with a known one, because nothing on a machine distinguishes it from a resumed snapshot. Rolling
+//!   restarts therefore keep the proof, and any stop of all brokers loses it. A cluster that starts from copied files
+//!   without such a broker, or from recovered metadata, acts as if it had lost.
 //!
 //!   Each segment list records the number of its writer's claim. Before an operator claims a foreign directory, the
 //!   cluster writes a *takeover*, which names its current lists and is never deleted. No leader adopts another list
@@ -83,7 +82,8 @@
 //!   claim that an operator made after the fork.
 //!
 //!   A claim without continuity is preceded by a fork marker too, and a broker without the proof writes no list until
-//!   such a claim is verified. That marker disputes nothing if the metadata knows the claim as its own.
+//!   such a claim is verified. That marker disputes nothing if the metadata knows the claim as its own. The keeper
+//!   deletes it once a later claim of the same cluster has such a marker.
 //! - **T9.** Only the keeper deletes objects, with an image from before `verified_index`. It deletes only those that no
 //!   later version can name and that the newest backup does not name: those of an older `UploadId` than the
 //!   `RemoteLog`'s that are not in its segment list, and those of a topic whose purge the metadata records. The keeper

@@ -524,9 +524,9 @@ async fn the_rate_limiter_follows_its_setting() {
 #[test]
 fn only_a_claim_of_the_metadata_itself_counts_as_its_own() {
     let claim = |number: u64| Claim { number, ..store_state().claim };
-    let rebooted = RemoteStore { previous_claim: Some(claim(4)), inherited_before: Some(claim(5)), ..store_state() };
-    assert!(rebooted.has_made_claim(5, 0xab) && rebooted.has_made_claim(3, 1));
-    assert!(!rebooted.has_made_claim(5, 1) && !rebooted.has_made_claim(6, 1));
+    let restarted = RemoteStore { previous_claim: Some(claim(4)), inherited_before: Some(claim(5)), ..store_state() };
+    assert!(restarted.has_made_claim(5, 0xab) && restarted.has_made_claim(3, 1));
+    assert!(!restarted.has_made_claim(5, 1) && !restarted.has_made_claim(6, 1));
 
     assert!(store_state().has_made_claim(3, 1), "an operator has confirmed the cluster");
     assert!(!RemoteStore { taken_over_at: 5, ..store_state() }.has_made_claim(3, 1));

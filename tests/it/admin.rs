@@ -85,7 +85,6 @@ fn small_cluster() -> Arc<Image> {
         max_feature_level: FeatureLevel(1),
         has_remote_store: false,
         directory_created_at: None,
-        place: None,
     };
     let state = PartitionState { isr: ReplicaSet::first(1), leader: Some(NODE), ..Default::default() };
     let partitions = vec![Partition { replicas: [NODE].into(), state }];

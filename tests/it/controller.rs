@@ -216,7 +216,6 @@ pub fn registration(incarnation: u8, directory: DirectoryId, roles: Roles) -> Re
         max_feature_level: FeatureLevel::MAX,
         has_remote_store: false,
         directory_created_at: None,
-        place: None,
     }
 }
 

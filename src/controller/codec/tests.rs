@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::base::clock::WallMillis;
-use crate::base::ids::{DirectoryPlace, IncarnationId, LogEnd, LogState, Offset};
+use crate::base::ids::{IncarnationId, LogEnd, LogState, Offset};
 use crate::config::Roles;
 use crate::config::listener::Protocol;
 use crate::controller::tests::security::{acl, credential};
@@ -35,7 +35,6 @@ fn registration() -> Registration {
         max_feature_level: FeatureLevel(1),
         has_remote_store: true,
         directory_created_at: Some(WallMillis(5)),
-        place: Some(DirectoryPlace { boot: Uuid([6; 16]), device: 7, inode: 8, volume: 9 }),
     }
 }
 

@@ -6,9 +6,7 @@ use std::sync::Arc;
 
 use super::world::{World, registration, text_id};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{
-    DirectoryPlace, IncarnationId, LeaderEpoch, LogEnd, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId,
-};
+use crate::base::ids::{IncarnationId, LeaderEpoch, LogEnd, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
 use crate::controller::codec::{decode_command, encode_command};
 use crate::controller::{
     AdoptStrays, AlterConfigs, Command, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, DeleteTopics,
@@ -58,17 +56,11 @@ impl Site {
             incarnation: IncarnationId(text_id(&format!("run-{}", self.world.index))),
             has_remote_store: true,
             directory_created_at: Some(WallMillis(1)),
-            place: place("first", node as u64, 9),
             ..registration(node)
         };
         change(&mut registration);
         self.world.join(registration, previous);
         self.world.disconnected.retain(|other| *other != NodeId(node));
-    }
-
-    /// Starts a broker with the same bytes and creation time, after a reboot or on another machine.
-    fn reboot(&mut self, node: i32, boot: &str) {
-        self.start_with(node, |registration| registration.place = place(boot, node as u64, 9));
     }
 
     /// Ends all sessions. The registrations stay in the metadata, and are not even fenced, as in a new clone.
@@ -212,10 +204,6 @@ fn to_owned(settings: &[(&str, &str)]) -> Vec<(String, String)> {
     settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
-fn place(boot: &str, device: u64, inode: u64) -> Option<DirectoryPlace> {
-    Some(DirectoryPlace { boot: text_id(boot), device, inode, volume: 1 })
-}
-
 fn create_store(node: i32, directory: &str) -> Command {
     Command::Remote(RemoteCommand::CreateRemoteStore { node: NodeId(node), directory: directory.to_owned(), token: 7 })
 }
@@ -352,47 +340,37 @@ fn brokers_can_move_one_after_the_other_between_two_claims() {
 }
 
 #[test]
-fn only_a_restart_in_the_same_place_proves_continuity() {
-    type Change = fn(&mut Registration);
-    let cases: [(&str, Change, bool); 8] = [
-        ("the same place", |_| {}, true),
-        ("another boot", |it| it.place = place("second", 1, 9), false),
-        ("another device", |it| it.place = place("first", 5, 9), false),
-        ("another inode", |it| it.place = place("first", 1, 5), false),
-        ("another volume", |it| it.place = it.place.map(|old| DirectoryPlace { volume: 2, ..old }), false),
-        ("an unknown place", |it| it.place = None, false),
-        ("no creation time", |it| it.directory_created_at = None, false),
-        ("an emptied directory", |it| it.directories[0].0 = text_id("new"), false),
-    ];
-    for (case, change, has_proof) in cases {
-        let mut site = Site::new();
+fn no_broker_proves_continuity_after_a_full_restart() {
+    let mut site = Site::new();
+    let mut unproven = Vec::new();
+    for _ in 0..3 {
         site.stop_all();
-        site.world.fence(1);
-        site.start_with(1, change);
+        site.start(1);
 
-        // Node 2 is still registered and unfenced, but its process belongs to the original.
-        assert_eq!((site.renew(1), site.store().ownership), (has_proof, Ownership::Sole), "{case}");
+        // Node 2 is still registered and unfenced, but its process may belong to the original.
+        assert!(!site.renew(1));
+        assert_eq!(site.store().ownership, Ownership::Sole);
+        unproven.push(site.store().claim);
+        site.start(2);
+        assert!(site.renew(2));
     }
+
+    // The fork markers of these claims make no leader wait after a recovery of this metadata.
+    let recovered = site.store().surrendered();
+    assert!(unproven.iter().all(|claim| recovered.has_made_claim(claim.number, claim.token)));
 }
 
 #[test]
 fn the_proof_passes_on_without_a_claim() {
     let mut site = Site::new();
-    site.reboot(1, "second");
-    site.reboot(2, "second");
+    site.start(1);
+    site.start(2);
 
     // A new broker outlives both of them.
     site.start(3);
     site.world.fence(1);
     site.world.fence(2);
     assert!(site.renew(3));
-
-    // One broker that has stayed in its place is enough, even if it starts last and stops before the claim.
-    site.stop_all();
-    site.reboot(1, "third");
-    site.start(3);
-    site.world.fence(3);
-    assert!(site.renew(1));
     assert_eq!(site.store().inherited_before, None);
 }
 
@@ -400,25 +378,24 @@ fn the_proof_passes_on_without_a_claim() {
 fn a_clone_keeps_what_it_has_inherited_until_an_operator_claims() {
     let mut site = Site::new();
     site.stop_all();
-    site.reboot(1, "clone");
+    site.start(1);
     site.start(3);
     assert!(!site.renew(3));
     let first = site.store().inherited_before;
 
-    // Neither further rounds nor restarts move the point, or end the state.
-    site.stop_all();
-    site.reboot(1, "clone");
+    // Neither further rounds nor rolling restarts move the point, or end the state.
+    site.start(1);
     assert!(site.renew(1) && site.renew(1));
     assert_eq!(site.store().inherited_before, first);
 
-    // A clone of the clone inherits that one's uploads too. The place of the original's node 2 no longer counts.
+    // A clone of the clone inherits that one's uploads too.
     site.stop_all();
     site.start(2);
     assert!(!site.renew(2));
 
-    // An operator's claim also counts if it comes before the first round after a reboot.
+    // An operator's claim also counts if it comes before the first round after a restart.
     site.stop_all();
-    site.reboot(1, "later");
+    site.start(1);
     site.apply(&Command::Remote(RemoteCommand::TakeRemoteStore {
         node: NodeId(1),
         number: 100,

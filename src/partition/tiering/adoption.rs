@@ -212,7 +212,7 @@ fn describe_dispute(key: PartitionKey, list: &SegmentList, fork: &str) -> Remote
     RemoteError::Unavailable(format!(
         "two copies of the cluster may have run, and either may have written {list}; stop the copy that you do not \
          want, and move its .list objects of all partitions out of the store; if the remaining ones are this \
-         cluster's, as after a power outage, delete {fork} to adopt them"
+         cluster's, as after a full restart, delete {fork} to adopt them"
     ))
 }
 

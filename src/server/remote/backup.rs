@@ -168,7 +168,10 @@ impl State {
     /// Only a backup from a claim that this cluster has won is read. Another copy of the cluster has other records at
     /// the same offsets, and its lists can lack segments that this cluster needs.
     async fn find_newest(&mut self, bucket: &Bucket, store: &RemoteStore) -> Result<Option<BackupFile>, HintedError> {
-        let listed = files::list(bucket, BACKUPS_PREFIX).await?.pop();
+        let mut backups = files::list(bucket, BACKUPS_PREFIX).await?;
+        files::check_room(store, backups.len())?;
+
+        let listed = backups.pop();
         if let Some(file) = listed.as_ref().filter(|file| file.is_from_later_claim(store)) {
             return Err(HintedError::new(format!("a later keeper has written the backup {}", file.name)));
         }

@@ -17,7 +17,7 @@
 //!
 //! A copy that runs while the original is stopped would win. So a cluster does not compete if it has started from
 //! copied files or from recovered metadata. A clone of whole volumes does win, because it looks just like a cluster
-//! after a power outage. Neither can prove its continuity (`controller/remote_store.rs`), so both keep the objects that
+//! after a full restart. Neither can prove its continuity (`controller/remote_store.rs`), so both keep the objects that
 //! they have inherited.
 //!
 //! An operator's claim starts a new *generation* of numbers, which cancels the conflict notices of earlier ones.
@@ -27,7 +27,7 @@ use std::time::Duration;
 use crate::base::ids::NodeId;
 use crate::controller::{Command, RemoteCommand};
 use crate::metadata::remote::{Ownership, RemoteStore};
-use crate::remote::{GENERATION_SIZE, OwnerObjects, claim_key, conflict_key, generation};
+use crate::remote::{GENERATION_SIZE, OwnerObjects, claim_key, conflict_key, generation, unproven_key};
 
 /// The least time that is allowed for each round of a keeper that is not fenced, however short the interval is. A slow
 /// keeper must not be replaced all the time, because its successor deletes nothing in its first rounds.
@@ -112,8 +112,8 @@ fn leave_notice(store: &RemoteStore, owner: &OwnerObjects) -> Step {
     }
 }
 
-/// Deletes the claims before the previous one, and the cancelled notices. The highest claim always remains, so a copy
-/// finds that it was outbid however old it is.
+/// Deletes the claims before the previous one, the cancelled notices, and the replaced markers of restarts. The highest
+/// claim always remains, so a copy finds that it was outbid however old it is.
 fn delete_outdated(store: &RemoteStore, owner: &OwnerObjects) -> Step {
     let Some(previous) = store.previous_claim else { return Step::Wait };
     let claims = owner.claims.iter().filter(|(number, _)| *number < previous.number);
@@ -121,6 +121,16 @@ fn delete_outdated(store: &RemoteStore, owner: &OwnerObjects) -> Step {
 
     let mut keys: Vec<String> = claims.map(|(number, token)| claim_key(*number, *token)).collect();
     keys.extend(notices.map(|(number, token)| conflict_key(*number, *token)));
+
+    // Each full restart adds a fork marker. Metadata that knows one of this cluster's claims also knows those before
+    // it, so the newest marker disputes whatever the older ones do. It counts only once it is a round old, so that a
+    // listing that overlaps the deletion cannot miss both.
+    let is_own = |(number, token): &(u64, u64)| *number <= previous.number && store.has_made_claim(*number, *token);
+    let own_markers: Vec<(u64, u64)> = owner.unproven.iter().copied().filter(is_own).collect();
+    let newest = own_markers.iter().map(|(number, _)| *number).max().unwrap_or(0);
+    let replaced = own_markers.iter().filter(|(number, _)| *number < newest);
+    keys.extend(replaced.map(|(number, token)| unproven_key(*number, *token)));
+
     if keys.is_empty() { Step::Wait } else { Step::Delete(keys) }
 }
 

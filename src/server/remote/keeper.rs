@@ -141,7 +141,7 @@ impl RemoteService {
     async fn run_rounds(&self, bucket: &Bucket, schedule: &mut Schedule) {
         let broker = &self.0.broker;
         let mut ownership = Ownership::Sole;
-        let mut inherited_before = None;
+        let mut inherited_before = broker.image().remote().store().and_then(|store| store.inherited_before);
         let mut published = None;
         loop {
             let sight = Box::pin(run_round(broker, bucket, Some(&mut *schedule))).await;
@@ -160,7 +160,7 @@ impl RemoteService {
                     log_ownership(store.ownership, &store.directory);
                 }
                 let earlier = std::mem::replace(&mut inherited_before, store.inherited_before);
-                if inherited_before.is_some() && inherited_before != earlier {
+                if inherited_before.is_some() && inherited_before != earlier && needs_confirmation(image.remote()) {
                     log_inheritance(&store.directory);
                 }
                 // A claim from before the restart does not count, because a copy of the cluster has it too.
@@ -310,13 +310,20 @@ impl RemoteService {
     }
 }
 
+/// Returns whether inheritance deserves a warning. Without tiered topics, only a few backups are kept, and a foreign
+/// cluster logs its own error, with other advice.
+fn needs_confirmation(remote: &Remote) -> bool {
+    let has_topics = remote.logs().next().is_some() || remote.purged_topics().next().is_some();
+    has_topics && remote.store().is_some_and(|store| store.ownership != Ownership::Foreign)
+}
+
 fn log_inheritance(directory: &str) {
     warn!(
         event = "remote.objects_inherited",
         directory,
-        "all brokers rebooted, moved or restarted on unrecognized volumes at once, so this cluster may be a clone, and \
-         keeps the older objects in the store. If no other copy of this cluster is needed, run \
-         `dohle remote claim`"
+        "all brokers were stopped at the same time, so this cluster cannot rule out that it is a clone. It works \
+         normally, but deletes none of its older objects in the store. Unless another copy of this cluster still \
+         needs them, run `dohle remote claim`"
     );
 }
 

@@ -138,7 +138,6 @@ impl Cluster {
             max_feature_level: FeatureLevel(1),
             has_remote_store: false,
             directory_created_at: None,
-            place: None,
         };
         if let Some(before) = self.image.nodes().get(id).filter(|before| !before.is_fenced()).map(|before| before.epoch)
         {

@@ -118,7 +118,7 @@ pub async fn wait_until_configured(cluster: &Cluster) {
     }
 }
 
-/// Runs `dohle remote claim` on a node whenever a recovery of the metadata, or a reboot of all machines, has made that
+/// Runs `dohle remote claim` on a node whenever a recovery of the metadata, or a stop of all brokers, has made that
 /// necessary. Never returns.
 pub async fn claim_when_needed(cluster: &Cluster, host: &NodeHost, broker: &Broker) {
     if !cluster.workload.is_tiered {
@@ -142,7 +142,7 @@ pub async fn claim_when_needed(cluster: &Cluster, host: &NodeHost, broker: &Brok
     }
 }
 
-/// Ends the wait of the leaders for lists from after a power loss that the recovered metadata does not know. The
+/// Ends the wait of the leaders for lists from after a full restart that the recovered metadata does not know. The
 /// operator knows that no clone has run.
 async fn delete_fork_markers(cluster: &Cluster, broker: &Broker) {
     let Some(store) = &cluster.store else { return };

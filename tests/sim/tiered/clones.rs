@@ -34,13 +34,7 @@ pub fn clone_runs_alone(cluster: &mut TestCluster<'_>, storage: &Storage) -> Out
     cluster.starts.clear();
     *storage.checker.borrow_mut() = checker;
 
-    // If the original's machines have rebooted in the meantime, neither cluster has a proof.
-    let has_rebooted = cluster.rng.chance(50);
     for (host, disk) in cluster.hosts.all.iter().zip(&original_disks) {
-        if has_rebooted {
-            disk.write_back();
-            disk.crash_machine();
-        }
         host.machine.disk.swap_with(disk);
     }
     cluster.start_all(0..VOTERS)?;
@@ -51,7 +45,7 @@ pub fn clone_runs_alone(cluster: &mut TestCluster<'_>, storage: &Storage) -> Out
     write_and_tier(cluster)
 }
 
-/// The operator confirms the clone, as after a power outage. `steps::finish` then finds no garbage.
+/// The operator confirms the clone, as after a full restart. `steps::finish` then finds no garbage.
 pub fn clone_replaces_the_original(cluster: &mut TestCluster<'_>, storage: &Storage) -> Outcome {
     replace_with_clone(cluster, storage)?;
     give_up_everything(cluster, storage)?;

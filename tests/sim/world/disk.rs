@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use dohle::base::clock::WallMillis;
 use dohle::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, OpenMode};
-use dohle::base::ids::{DirectoryPlace, Uuid};
+use dohle::base::ids::Uuid;
 
 use super::rng::SharedRng;
 use super::trace::Trace;
@@ -567,13 +567,9 @@ impl Disk for SimDisk {
         Ok(BootId(Uuid(u128::from(self.lock_if_alive()?.boot).to_be_bytes())))
     }
 
-    /// A copy of a simulated disk is a clone of its volume, so only the boot id differs.
+    /// A copy of a simulated disk is a clone of its volume, so it has the same creation times.
     fn created_at(&self, _dir: &Path) -> Option<WallMillis> {
         Some(WallMillis(1))
-    }
-
-    fn locate(&self, _dir: &Path) -> Option<DirectoryPlace> {
-        Some(DirectoryPlace { boot: self.boot_id().ok()?.0, device: 1, inode: 1, volume: 1 })
     }
 }
 

@@ -2,14 +2,19 @@
 
 use super::codec::{self, MAX_BACKUP_BYTES};
 use super::contents::Backup;
+use crate::base::error::HintedError;
 use crate::base::ids::MetadataIndex;
 use crate::metadata::remote::RemoteStore;
 use crate::remote::{Bucket, RemoteError};
 
 pub(crate) const BACKUPS_PREFIX: &str = "backups/";
 
-/// The most objects in a listing. Old backups accumulate only while the keeper may not delete anything.
+/// The most objects in a listing. Old backups accumulate only while the keeper may not delete them.
 const MAX_LISTED_BACKUPS: usize = 100_000;
+
+/// The most backups of a cluster that keeps its inherited ones, of which each full restart adds about two. The listing
+/// must still succeed then, because both a restore and the deletion after an operator's claim need it.
+pub(super) const MAX_INHERITED_BACKUPS: usize = MAX_LISTED_BACKUPS - 1_000;
 
 /// The object of one backup. Its name is `<claim number>-<metadata index>-<random number>`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -58,6 +63,14 @@ pub(crate) async fn list(bucket: &Bucket, prefix: &str) -> Result<Vec<BackupFile
         }
     }
     Ok(files)
+}
+
+/// Fails if a directory with `count` backups must not get another until an operator lets the keeper delete old ones.
+pub(super) fn check_room(store: &RemoteStore, count: usize) -> Result<(), HintedError> {
+    if store.inherited_before.is_none() || count < MAX_INHERITED_BACKUPS {
+        return Ok(());
+    }
+    Err("the store has too many backups from before restarts of all brokers; run `dohle remote claim`".into())
 }
 
 fn is_backup_name(name: &str) -> bool {

@@ -9,7 +9,7 @@ use super::State;
 use super::codec::{decode, encode};
 use super::contents::{Backup, Catalog, Cleanup, EarlierList, Offsets, Protection, find_schemas_topic};
 use super::earlier_lists::{History, Needs, keep_needed, list_oldest};
-use super::files::{BACKUPS_PREFIX, BackupFile};
+use super::files::{BACKUPS_PREFIX, BackupFile, MAX_INHERITED_BACKUPS, check_room};
 use super::offsets::{OffsetTracker, combine};
 use super::schemas::CompactedRecords;
 use crate::base::clock::WallMillis;
@@ -403,6 +403,17 @@ async fn a_keeper_continues_only_from_a_backup_of_its_own_cluster() {
         assert_eq!(state.newest.is_some(), is_own, "{case}: the lists");
         assert_eq!(state.offsets.published(&source_image()).is_some(), is_own, "{case}: the offsets");
     }
+}
+
+#[test]
+fn inherited_backups_stop_growing_before_they_exceed_a_listing() {
+    let confirmed = RemoteStore::created(NodeId(1), "cluster", 7, MetadataIndex(1));
+    let restarted = RemoteStore { inherited_before: Some(confirmed.claim), ..confirmed.clone() };
+    check_room(&restarted, MAX_INHERITED_BACKUPS - 1).unwrap();
+    assert!(check_room(&restarted, MAX_INHERITED_BACKUPS).unwrap_err().message.contains("dohle remote claim"));
+
+    // Old backups are deleted only after a new one was written, so the claim must allow that.
+    check_room(&confirmed, MAX_INHERITED_BACKUPS).unwrap();
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use super::*;
 use crate::base::ids::MetadataIndex;
 use crate::base::rng::Rng;
+use crate::metadata::remote::Claim;
 
 const SEEDS: u64 = 300;
 const NODES: usize = 3;
@@ -421,6 +422,23 @@ fn a_deleted_marker_or_claim_stops_everything_until_an_operator_claims() {
         model.settle(0);
         assert!(model.store(0).readers.len() == NODES && model.may_delete(0));
     }
+}
+
+#[test]
+fn the_markers_of_restarts_are_deleted_once_a_later_one_replaces_them() {
+    let claim = |number: u64| Claim { number, token: 7, index: MetadataIndex(number) };
+    let store = RemoteStore {
+        claim: claim(20),
+        previous_claim: Some(claim(19)),
+        inherited_before: Some(claim(20)),
+        taken_over_at: 10,
+        ..RemoteStore::created(NodeId(0), "cluster", 7, MetadataIndex(0))
+    };
+
+    // Another copy may have written the marker from before the takeover, and the last one is not yet a round old.
+    let unproven = vec![(5, 7), (11, 7), (13, 7), (15, 7), (20, 7)];
+    let owner = OwnerObjects { unproven, forks: vec![(12, 8)], ..OwnerObjects::default() };
+    assert_eq!(delete_outdated(&store, &owner), Step::Delete(vec![unproven_key(11, 7), unproven_key(13, 7)]));
 }
 
 #[test]

@@ -94,8 +94,8 @@ impl Source {
         }
         if let Some(claim) = self.first.backup.catalog.inherited_before {
             warnings.push(format!(
-                "the backup may be that of a clone, because all brokers of its cluster had rebooted, moved or \
-                 restarted on unrecognized volumes at once. To restore the state from before that, move the objects \
+                "the backup may be that of a clone, because all brokers of its cluster had been stopped at the same \
+                 time. If no clone has run, ignore this. To restore the state from before that stop, move the objects \
                  from {BACKUPS_PREFIX}{claim:020} on out of the source's directory, and restore into a new cluster"
             ));
         }
