@@ -1,9 +1,10 @@
 //! Tests of the mark that a mirror gets when this cluster may have lost copied records.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
-use super::mirrors::{Site, restore, source, spec};
+use super::mirrors::{Site, create, ended_at, restore, source, spec};
 use super::security::credential;
 use super::world::{registration, text_id};
 use crate::base::ids::{
@@ -122,7 +123,7 @@ fn each_way_to_lose_copied_records_prevents_a_promotion_until_the_loss_is_accept
 fn an_event_that_loses_no_copied_record_sets_no_mark() {
     let events: [Event; 5] = [
         |site| restart_copy(site, LogState::Intact),
-        |site| assert_eq!(site.sync(vec![source("orders", 3), source("bills", 1)], None), []),
+        |site| assert_eq!(site.sync(vec![source("orders", 3)], None), []),
         |site| {
             let local = site.create_local("local");
             restart(site, local, LogState::Truncated);
@@ -205,15 +206,67 @@ fn a_filter_that_may_select_more_topics_marks_the_mirror() {
 }
 
 #[test]
-fn a_copy_whose_name_was_in_use_here_marks_the_mirror() {
+fn a_topic_that_joins_other_topics_marks_the_mirror() {
     let mut site = Site::new();
-    let local = site.create_local("bills");
-    site.delete(local);
     assert_eq!(site.sync(vec![source("bills", 1)], None), []);
-    let forced = site.force(&[site.orders, site.id("bills")], true);
-    assert_eq!(site.run(&forced), Err(RejectionCode::PolicyViolation));
-    site.repeat(&clear(&site));
+    let late = clear(&site);
+    assert_eq!(site.sync(vec![source("refunds", 1)], None), []);
+    site.repeat(&late);
+
+    let forced = site.force(&[site.orders], false);
+    let message = site.world.run(&forced).1.unwrap_err().message;
+    assert!(message.contains("has joined the mirror") && message.contains("Nothing was lost"), "{message}");
+    site.catch_up();
     site.repeat(&forced);
+}
+
+/// Adds a mirror without topics, for which the site's commands are from now on.
+fn switch_to_new_mirror(site: &mut Site) {
+    site.world.run_ok(create("new", spec()));
+    site.mirror = site.world.image.mirrors().named("new").unwrap().id;
+}
+
+#[test]
+fn only_the_topics_of_the_first_command_set_no_mark() {
+    let mut site = Site::new();
+    switch_to_new_mirror(&mut site);
+    let sources = |numbers: Range<usize>| numbers.map(|number| source(&format!("t{number}"), 1)).collect::<Vec<_>>();
+    assert_eq!(site.sync(sources(0..3), None), []);
+    assert_eq!(find_loss(&site), None);
+
+    // One checkpoint is enough, however many commands have linked the other topics.
+    assert_eq!(site.sync(sources(3..15), None), []);
+    assert_eq!(site.sync(sources(15..20), None), []);
+    assert!(find_loss(&site).is_some_and(|loss| loss.topics.is_empty() && !loss.has_more_topics));
+    site.catch_up();
+    let topics: Vec<TopicId> = site.world.image.mirrors().topics_of(site.mirror).map(|(topic, _)| topic).collect();
+    site.repeat(&site.promote(&topics, true));
+}
+
+#[test]
+fn a_reversal_sets_no_mark() {
+    let mut site = Site::new();
+    switch_to_new_mirror(&mut site);
+    let mirror = site.mirror;
+    site.repeat(&Command::PauseMirror { mirror });
+
+    // A reversal that is repeated may demote another topic.
+    let topics = ["a", "b"].map(|name| site.create_local(name));
+    for topic in topics {
+        site.repeat(&Command::DemoteTopics { mirror, topics: vec![(topic, TopicId(text_id("x")))] });
+        site.orders = topic;
+        (0..2).for_each(|index| site.report(index, MirrorPhase::Demoting, ended_at(0, false)));
+    }
+    site.repeat(&Command::FollowSource { mirror, topics: topics.to_vec() });
+    assert_eq!(find_loss(&site), None);
+}
+
+#[test]
+fn the_mark_of_a_recovery_is_a_loss_even_if_the_mirror_has_no_copies() {
+    let mut site = Site::new();
+    switch_to_new_mirror(&mut site);
+    site.world.recover(&[]);
+    assert_eq!(find_loss(&site).unwrap().to_string(), "this cluster may have lost copied records of some topics");
 }
 
 #[test]
@@ -236,6 +289,7 @@ fn only_a_coordinator_that_has_seen_the_latest_loss_clears_the_mark() {
 fn the_loss_of_one_topic_prevents_the_promotion_of_each_other_one() {
     let mut site = Site::new();
     site.sync(vec![source("bills", 1), source("refunds", 1)], None);
+    site.catch_up();
     site.delete(site.id("bills"));
     assert_eq!(site.run(&site.force(&[site.orders], false)), Err(RejectionCode::PolicyViolation));
     site.repeat(&site.accept(&[site.orders], false));

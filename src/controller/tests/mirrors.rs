@@ -80,6 +80,12 @@ impl Site {
         }
     }
 
+    /// Clears the mirror's mark, as its coordinator does after a checkpoint. Fails if there is none.
+    pub fn catch_up(&mut self) {
+        let index = self.world.image.mirrors().local_loss(self.mirror).unwrap().index;
+        self.repeat(&Command::ClearMirrorLoss { mirror: self.mirror, index });
+    }
+
     /// Returns the command with which the current leader of a partition of `orders` reports `progress`.
     fn report_command(&self, index: i32, phase: MirrorPhase, progress: MirrorProgress) -> Command {
         let index = PartitionIndex(index);
@@ -88,7 +94,7 @@ impl Site {
         Command::ReportMirrorProgress { node: state.leader.unwrap(), partitions: vec![report] }
     }
 
-    fn report(&mut self, index: i32, phase: MirrorPhase, progress: MirrorProgress) {
+    pub fn report(&mut self, index: i32, phase: MirrorPhase, progress: MirrorProgress) {
         self.repeat(&self.report_command(index, phase, progress));
     }
 
@@ -170,7 +176,7 @@ pub(super) fn spec() -> MirrorSpec {
     }
 }
 
-fn create(name: &str, spec: MirrorSpec) -> Command {
+pub(super) fn create(name: &str, spec: MirrorSpec) -> Command {
     Command::CreateMirror { name: name.to_owned(), source_cluster: "source".to_owned(), spec, is_paused: false }
 }
 
@@ -189,7 +195,7 @@ pub(super) fn restore(topic: TopicId, name: Option<&str>, replaced: Option<Topic
     Command::RestoreTopic { topic, name, replaced, accepted_losses: Vec::new(), may_promote: true, condition: None }
 }
 
-fn ended_at(end: i64, is_promoted: bool) -> MirrorProgress {
+pub(super) fn ended_at(end: i64, is_promoted: bool) -> MirrorProgress {
     MirrorProgress { final_end: Some(Offset(end)), is_promoted, ..MirrorProgress::default() }
 }
 
@@ -420,6 +426,7 @@ fn each_partition_is_promoted_once_its_leader_has_finished() {
 fn a_whole_promotion_must_list_every_topic() {
     let mut site = Site::new();
     site.sync(vec![source("bills", 2)], None);
+    site.catch_up();
     let local = site.create_local("local");
     let all = [site.orders, site.id("bills")];
     assert_eq!(site.run(&site.promote(&all[..1], true)), Err(RejectionCode::PolicyViolation));
@@ -524,6 +531,7 @@ fn a_demoted_topic_follows_the_source_once_all_partitions_have_ended() {
     assert_eq!(site.run(&follow), Err(RejectionCode::PolicyViolation));
     site.report(1, MirrorPhase::Demoting, ended_at(0, false));
     site.repeat(&follow);
+    site.catch_up();
     site.repeat(&demote);
     assert_eq!(site.writers(topics[0]), [PartitionWriter::Mirror; 2]);
     assert_eq!(site.progress(0), MirrorProgress::default());
@@ -679,6 +687,7 @@ fn schema_ids_are_skipped_unless_the_copy_of_the_registry_is_complete_or_continu
     for (row, (ending, is_skipped)) in rows.into_iter().enumerate() {
         let mut site = Site::new();
         assert_eq!(site.sync(vec![source("_schemas", 1)], None), []);
+        site.catch_up();
         for command in ending(&site, site.id("_schemas")) {
             site.world.run_ok(command);
         }

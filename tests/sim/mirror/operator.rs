@@ -300,8 +300,8 @@ pub async fn wait_until_promotable(mirroring: &Mirroring, topics: &[TopicId]) {
     }
 }
 
-/// Returns whether the mirror is marked. Crashes of all replicas and recoveries mark it, although they lose no copied
-/// record. The operator therefore accepts the loss, and the checks still apply.
+/// Returns whether the mirror is marked. New topics, crashes of all replicas and recoveries mark it, although they lose
+/// no copied record. The operator therefore accepts the loss, and the checks still apply.
 pub fn has_local_loss(image: &Image) -> bool {
     image.mirrors().iter().any(|mirror| image.mirrors().local_loss(mirror.id).is_some())
 }
