@@ -1,5 +1,5 @@
-//! Marks a mirror when this cluster may have lost committed records of its copies, and refuses its promotion while the
-//! mark is set (M6, M7).
+//! Marks a mirror when this cluster may have lost committed records of its copies, or when a topic joins it. Refuses
+//! its promotion while the mark is set (M6, M7).
 //!
 //! A checkpoint proves that the output for the groups' offsets was here when it was reached. If this cluster loses that
 //! output later, an application that starts here skips input, until the mirror has copied the output again.
@@ -14,11 +14,11 @@
 //! replica cannot lead after a restart without that rule, because its registration removes it from the ISR.
 //!
 //! The same goes for the topics that store the copied offsets. A group that has lost its offset may start at the end of
-//! its input. Every checkpoint sends all offsets, so the one that clears the mark also restores them.
+//! its input. Only a checkpoint that has stored the offsets of every selected group clears the mark.
 //!
-//! The output is also missing if the earlier checkpoints have left its topic out, so the mirror is marked when such a
-//! topic joins it. A topic that is new at the source has no output for them. One that the source has hidden from the
-//! mirror looks the same as a new one.
+//! The output is also missing if the earlier checkpoints have left its topic out. A filter, a local topic of the same
+//! name, or the source's ACLs can cause that. Nothing at the source proves that a topic is new, so every topic that
+//! joins marks the mirror. Only its first topics do not, because a mirror without topics has stored no offsets.
 //!
 //! The loss of a prefix sets no mark, because no mirror copies a prefix again. Retention drops one, and so does
 //! switching tiering off.
@@ -34,7 +34,7 @@ use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorPhase, MirrorRecord};
 use crate::metadata::partitions::PartitionState;
 use crate::metadata::{Image, MetadataRecord};
 
-/// Marks the mirrors that may have lost copied records or offsets by what the draft has changed since `before`.
+/// Marks the mirrors that may lack copied records or offsets by what the draft has changed since `before`.
 pub(super) fn mark(draft: &mut Draft<'_>, before: &Image) {
     if before.mirrors().is_empty() || Mutant::LocalLossForgotten.is_enabled() {
         return;
@@ -59,6 +59,15 @@ pub(super) fn mark(draft: &mut Draft<'_>, before: &Image) {
     }
     for mirror in draft.records().iter().filter_map(|record| find_widened(before, record)) {
         damaged.entry(mirror).or_default();
+    }
+
+    // One command can link thousands of topics, so each mirror's earlier topics are searched only once.
+    let joined: BTreeSet<MirrorId> = draft.records().iter().filter_map(find_joined).collect();
+    for mirror in joined {
+        // The topics of a reversal start to copy together, and no checkpoint is taken while they are being demoted.
+        if before.mirrors().topics_of(mirror).any(|(_, link)| link.phase != MirrorPhase::Demoting) {
+            damaged.entry(mirror).or_default();
+        }
     }
 
     for (mirror, names) in damaged {
@@ -91,19 +100,17 @@ fn find_damaged(before: &Image, record: &MetadataRecord) -> Option<TopicId> {
     }
 }
 
-/// Returns the mirror to which `record` may add a topic that its earlier checkpoints have left out.
+/// Returns the mirror whose filter may select more topics after `record`.
 fn find_widened(before: &Image, record: &MetadataRecord) -> Option<MirrorId> {
-    let MetadataRecord::Mirror(record) = record else { return None };
+    let MetadataRecord::Mirror(MirrorRecord::Set(mirror)) = record else { return None };
+    let old = before.mirrors().get(mirror.id)?;
+    (!mirror.is_promoted && mirror.spec.topics.may_select_more_than(&old.spec.topics)).then_some(mirror.id)
+}
+
+/// Returns the mirror that starts to copy a topic with `record`.
+fn find_joined(record: &MetadataRecord) -> Option<MirrorId> {
     match record {
-        MirrorRecord::Set(mirror) if !mirror.is_promoted => {
-            let old = before.mirrors().get(mirror.id)?;
-            mirror.spec.topics.may_select_more_than(&old.spec.topics).then_some(mirror.id)
-        }
-        // A checkpoint does not wait for a topic while another one has its name here.
-        MirrorRecord::TopicLinked { topic, mirror, source_name, phase: MirrorPhase::Copying, .. } => {
-            let is_new = before.mirrors().topic(*topic).is_none();
-            (is_new && !before.past_names().holders_since(*topic, source_name).is_empty()).then_some(*mirror)
-        }
+        MetadataRecord::Mirror(MirrorRecord::TopicLinked { mirror, phase: MirrorPhase::Copying, .. }) => Some(*mirror),
         _ => None,
     }
 }
@@ -132,10 +139,13 @@ pub(super) fn check_promotion(
     }
 
     // An operator who has only seen a crash, and no sign of a loss, would otherwise take the error for a mistake.
-    let crashing = if loss.topics.is_empty() {
-        ""
+    let problem = if loss.has_lost_records() {
+        format!(
+            "{loss}, and the mirror has not caught up since. That is possible even if all replicas of a partition were \
+             only killed. The copied group offsets may be incomplete, or stand for missing output"
+        )
     } else {
-        "That is possible even if all replicas of a partition were only killed. "
+        format!("{loss}. Nothing was lost, but unless the topic is new, copied group offsets may stand for its records")
     };
 
     // A recovered mirror never copies again, so waiting cannot help.
@@ -152,9 +162,7 @@ pub(super) fn check_promotion(
         ""
     };
     Err(RejectionCode::PolicyViolation.because(format!(
-        "mirror {name} was not promoted, because {loss}, and the mirror has not caught up since. {crashing}The copied \
-         group offsets may be incomplete, or stand for missing output, so an application could skip input. \
-         {restoring}{waiting}To promote now, use `--force --accept-loss`, and then move the groups back with `dohle \
-         group reset`."
+        "mirror {name} was not promoted, because {problem}, so an application could skip input. {restoring}{waiting}To \
+         promote now, use `--force --accept-loss`, and then move the groups back with `dohle group reset`."
     )))
 }

@@ -77,8 +77,9 @@ pub struct Mirror {
     pub revision: u64,
 }
 
-/// The mark of a mirror whose copies may have lost committed records in this cluster. The copied group offsets may
-/// stand for that output until a newer checkpoint is reached (M6). `controller/mirror_losses.rs` sets and clears it.
+/// The mark of a mirror whose copies may have lost committed records in this cluster, or that has gained a topic. The
+/// copied group offsets may stand for missing output until a newer checkpoint has stored all of them (M6).
+/// `controller/mirror_losses.rs` sets and clears it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct LocalLoss {
     /// The index of the latest event, which identifies the mark.
@@ -111,13 +112,21 @@ impl LocalLoss {
         loss
     }
 
+    /// Returns whether records may have been lost. Otherwise the mark is only for topics that join the mirror.
+    pub(crate) fn has_lost_records(&self) -> bool {
+        !self.topics.is_empty() || self.has_more_topics
+    }
+
     /// Describes a mark with these fields. It takes no mark, because a status omits the topics that its caller may not
     /// see, and counts them among the others.
     pub(crate) fn describe(topics: &[String], has_more_topics: bool) -> String {
         let others = if has_more_topics { " and others" } else { "" };
         let affected = match topics {
             [] if has_more_topics => "some topics".to_owned(),
-            [] => return "this cluster may lack records of topics that were added to the mirror".to_owned(),
+            [] => {
+                return "a topic that has joined the mirror, or that a new filter may add, has not caught up"
+                    .to_owned();
+            }
             [name] => format!("topic {name}{others}"),
             _ => format!("topics {}{others}", topics.join(", ")),
         };

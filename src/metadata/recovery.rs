@@ -83,7 +83,11 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
     for mirror in mirrors.iter().filter(|mirror| !mirror.is_promoted).map(|mirror| mirror.id) {
         let copies = image.mirrored_topics(mirror).filter(|(_, link)| link.awaits_promotion());
         let names = copies.map(|(_, link)| Arc::clone(&link.source_name));
-        let loss = Some(LocalLoss::extend(mirrors.local_loss(mirror), applied, names));
+        let mut loss = LocalLoss::extend(mirrors.local_loss(mirror), applied, names);
+
+        // The lost metadata may have had copies, and a mark without any would mean that nothing was lost.
+        loss.has_more_topics |= loss.topics.is_empty();
+        let loss = Some(loss);
         recovered.apply(applied, &MetadataRecord::Mirror(MirrorRecord::LossChanged { mirror, loss }));
     }
     recovered

@@ -27,8 +27,10 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
         }
         if state.focus.is_none() {
             let status = describe(&state.image, mirror, state.mirrors.get(&mirror.id), false);
-            findings.extend(find_delay(&status));
-            findings.extend(find_local_loss(&status));
+            let delay = find_delay(&status);
+            let is_delayed = delay.is_some() || status.stopped_partitions > 0;
+            findings.extend(delay);
+            findings.extend(find_local_loss(&status, is_delayed));
             findings.extend(find_omission(&status));
             findings.extend(find_late_writes(&status));
         }
@@ -120,13 +122,26 @@ fn find_old_offsets(status: &MirrorStatus) -> Option<Finding> {
     Some(with_free_text(new_finding(Id::MirrorOffsetsOld, status, sentence), "held back by", obstacle))
 }
 
-fn find_local_loss(status: &MirrorStatus) -> Option<Finding> {
+fn find_local_loss(status: &MirrorStatus, is_delayed: bool) -> Option<Finding> {
     let loss = status.local_loss.as_ref().filter(|_| !status.is_promoted)?;
+
+    // A new topic is routine, so its mark is reported only if something keeps the next checkpoint from clearing it.
+    let has_lost_records = !loss.topics.is_empty() || loss.has_more_topics;
+    if !has_lost_records && !is_delayed && loss.kept_by.is_none() {
+        return None;
+    }
+
     let name = &status.name;
     let sentence = format!("Until mirror {name} has caught up again, a failover could make an application skip input.");
+    let mut reason = LocalLoss::describe(&loss.topics, loss.has_more_topics);
+    let mut remedy = "let the mirror catch up";
+    if let Some(kept_by) = &loss.kept_by {
+        reason = format!("{reason}, and {kept_by}");
+        remedy = "repair the group whose offsets cannot be stored, or use `dohle mirror alter --exclude-groups`";
+    }
     let finding = new_finding(Id::MirrorLocalLoss, status, sentence)
-        .with_hint("let the mirror catch up. Until then, a forced promotion needs --accept-loss");
-    Some(with_free_text(finding, "reason", &LocalLoss::describe(&loss.topics, loss.has_more_topics)))
+        .with_hint(format!("{remedy}. Until then, a forced promotion needs --accept-loss"));
+    Some(with_free_text(finding, "reason", &reason))
 }
 
 /// Reports a topic or a DENY that is not copied. A client can cause the former, by creating a topic of that name here.
@@ -192,7 +207,7 @@ mod tests {
 
     #[test]
     fn each_problem_of_a_mirror_has_one_finding() {
-        let rows: [(Change, Option<Id>); 16] = [
+        let rows: [(Change, Option<Id>); 18] = [
             (|_| {}, None),
             (|it| it.leader().lag_ms = Some(MAX_LAG_MS), None),
             (promote_after_loss, None),
@@ -207,6 +222,8 @@ mod tests {
             (|it| it.skip(Some(WallMillis(0))), Some(Id::MirrorLostRecords)),
             (|it| it.skip(Some(WallMillis(-LOSS_REPORT_MS))), None),
             (Fixture::lose_records, Some(Id::MirrorLocalLoss)),
+            (Fixture::gain_topic, None),
+            (Fixture::leave_group_unstored, None),
             (Fixture::lack_topic, Some(Id::MirrorIncomplete)),
             (Fixture::write_late, Some(Id::MirrorLateWrites)),
         ];
@@ -214,6 +231,22 @@ mod tests {
             let ids: Vec<Id> = find(change).iter().map(|finding| finding.id).collect();
             assert_eq!(ids, expected.as_slice(), "row {row}");
         }
+    }
+
+    #[test]
+    fn the_mark_of_a_new_topic_is_reported_once_something_keeps_it() {
+        let kept = find(|it| {
+            it.gain_topic();
+            it.leave_group_unstored();
+        });
+        assert!(format!("{:?}", kept[0].evidence).contains("group orders-app"), "the group should be named");
+
+        let delayed = find(|it| {
+            it.gain_topic();
+            lose_source(it);
+        });
+        let ids: Vec<Id> = delayed.iter().map(|finding| finding.id).collect();
+        assert_eq!(ids, [Id::MirrorFailing, Id::MirrorLocalLoss]);
     }
 
     #[test]

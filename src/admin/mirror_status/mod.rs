@@ -26,7 +26,7 @@ use crate::grpc::admin::{
 use crate::grpc::peer::{DescribeMirrorReply, UncopiedItem};
 use crate::metadata::Image;
 use crate::metadata::acls::{ResourceType, WILDCARD};
-use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorPhase, MirrorProgress, MirrorSpec, MirroredTopic};
+use crate::metadata::mirrors::{Mirror, MirrorPhase, MirrorProgress, MirrorSpec, MirroredTopic};
 use crate::metadata::topics::Topic;
 
 /// How recently the source must have confirmed a partition's end. The last known end is outdated once the link is cut.
@@ -64,9 +64,15 @@ pub(super) fn to_settings(spec: &MirrorSpec) -> MirrorSettings {
     }
 }
 
-fn to_loss(loss: &LocalLoss) -> MirrorLoss {
+/// Returns the mirror's mark, with the group that keeps it according to the mirror's coordinator.
+pub(super) fn describe_mark(image: &Image, mirror: &Mirror, reply: Option<&DescribeMirrorReply>) -> Option<MirrorLoss> {
+    let loss = image.mirrors().local_loss(mirror.id)?;
     let topics = loss.topics.iter().map(|name| name.to_string()).collect();
-    MirrorLoss { topics, has_more_topics: loss.has_more_topics }
+
+    // The operator may have excluded the group since the last checkpoint.
+    let current = reply.filter(|reply| reply.checkpoint_revision >= mirror.revision);
+    let kept_by = current.and_then(|reply| reply.unstored.clone());
+    Some(MirrorLoss { topics, has_more_topics: loss.has_more_topics, kept_by })
 }
 
 /// Combines the metadata with what the brokers have reported. It visits every partition, so call it on a worker.
@@ -97,7 +103,7 @@ pub(super) fn describe(
         settings: Some(to_settings(&mirror.spec)),
         is_caught_up: state == "copying" && is_in_sync && knows_selection,
         lag_records: is_in_sync.then_some(0),
-        local_loss: image.mirrors().local_loss(mirror.id).map(to_loss),
+        local_loss: describe_mark(image, mirror, coordinator),
         ..MirrorStatus::default()
     };
     if knows_topics && topics.iter().any(|(_, link)| link.phase == MirrorPhase::Copying) {
@@ -325,7 +331,8 @@ pub(super) fn restrict(status: &mut MirrorStatus, may_describe: &dyn Fn(Resource
     if !sees_everything {
         let rows = status.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
         let texts = rows.map(|row| &mut row.error).chain([&mut status.error, &mut status.offsets_held_back_by]);
-        for text in texts.flatten() {
+        let kept_by = status.local_loss.iter_mut().map(|loss| &mut loss.kept_by);
+        for text in texts.chain(kept_by).flatten() {
             HIDDEN_TEXT.clone_into(text);
         }
     }

@@ -100,6 +100,15 @@ impl Fixture {
         self.apply(MirrorRecord::LossChanged { mirror: MIRROR, loss });
     }
 
+    /// Marks the mirror, as if a topic had joined it.
+    pub fn gain_topic(&mut self) {
+        self.apply(MirrorRecord::LossChanged { mirror: MIRROR, loss: Some(LocalLoss::default()) });
+    }
+
+    pub fn leave_group_unstored(&mut self) {
+        self.coordinator().unstored = Some("no room for group orders-app".to_owned());
+    }
+
     pub fn lack_topic(&mut self) {
         let item = UncopiedItem { name: "topic bills".to_owned(), reason: "no room".to_owned(), is_serious: true };
         self.coordinator().not_copied.push(item);
@@ -193,11 +202,22 @@ fn the_first_copy_of_a_trimmed_topic_is_not_listed_as_a_loss() {
 }
 
 #[test]
+fn the_status_names_the_group_that_keeps_the_mark_until_the_mirror_is_altered() {
+    let mut fixture = Fixture::new();
+    fixture.lose_records();
+    fixture.leave_group_unstored();
+    assert!(fixture.status().local_loss.unwrap().kept_by.is_some(), "the status should name the group");
+    alter(&mut fixture);
+    assert_eq!(fixture.status().local_loss.unwrap().kept_by, None);
+}
+
+#[test]
 fn a_status_has_no_credentials_and_no_hidden_names() {
     let mut fixture = Fixture::new();
     fixture.stop();
     fixture.write_late();
     fixture.lose_records();
+    fixture.leave_group_unstored();
     let item = |name: &str| UncopiedItem { name: name.to_owned(), ..UncopiedItem::default() };
     let reply = fixture.coordinator();
     reply.error = "cannot read orders".to_owned();

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
 use crate::admin::handle::NodeHandle;
-use crate::admin::mirror_status::{Observation, decode_topic_id, list_topics, observe};
+use crate::admin::mirror_status::{Observation, decode_topic_id, describe_mark, list_topics, observe};
 use crate::base::counts::count_of;
 use crate::base::ids::TopicId;
 use crate::base::quote::{excerpt, shorten};
@@ -24,7 +24,7 @@ use crate::grpc::limits::{MAX_PROMOTION_WAIT, PROMOTION_CHECK_MARGIN};
 use crate::grpc::peer::{CheckPromotionReply, CheckPromotionRequest, CheckedEnd};
 use crate::metadata::Image;
 use crate::metadata::mirror_codec::encode_id;
-use crate::metadata::mirrors::{Mirror, MirrorPhase};
+use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorPhase};
 use crate::server::mirror::{call_peer, find_coordinator};
 
 /// How often a check looks for the coordinator or a leader while that is moving or starting.
@@ -33,6 +33,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The most obstacles that an error lists, and the length of each. The message of a status travels in a header.
 const MAX_LISTED_OBSTACLES: usize = 10;
 const MAX_OBSTACLE_BYTES: usize = 400;
+
+const ACCEPT_LOSS_HINT: &str =
+    "to promote now, add --accept-loss, and then move the groups back with `dohle group reset`";
 
 const ID_SKIP_WARNING: &str = "copied records may have the ids of schemas that were not copied, so the built-in \
     registry skips millions of ids; an external registry would give those ids to other schemas";
@@ -122,6 +125,7 @@ async fn wait_for_leaders(
         let image = node.image()?;
         let mut observations = Box::pin(observe(state, Arc::clone(&image), vec![mirror.clone()])).await;
         let observation = observations.remove(&mirror.id).unwrap_or_default();
+        refuse_kept_mark(&image, mirror, &observation)?;
         let Some(partition) = find_silent_partition(&image, topics, &observation) else { return Ok(()) };
         if Instant::now() + RETRY_INTERVAL >= deadline {
             let message = format!(
@@ -129,14 +133,22 @@ async fn wait_for_leaders(
                  lost copied records, so an application could skip input",
                 mirror.name
             );
-            let hints = [
-                "run `dohle status`, and try again when the partition has a leader",
-                "to promote now, add --accept-loss, and then move the groups back with `dohle group reset`",
-            ];
+            let hints = ["run `dohle status`, and try again when the partition has a leader", ACCEPT_LOSS_HINT];
             return Err(Status::failed_precondition(join_hints(message, hints)));
         }
         sleep(RETRY_INTERVAL).await;
     }
+}
+
+/// Fails if a group keeps the mirror's mark. The controller would refuse too, but it could only advise waiting.
+fn refuse_kept_mark(image: &Image, mirror: &Mirror, observation: &Observation) -> Result<(), Status> {
+    let Some(loss) = describe_mark(image, mirror, observation.coordinator.as_ref()) else { return Ok(()) };
+    let Some(kept_by) = loss.kept_by else { return Ok(()) };
+    let name = &mirror.name;
+    let problem = LocalLoss::describe(&loss.topics, loss.has_more_topics);
+    let message = format!("mirror {name} was not promoted, because {problem}, and {kept_by}");
+    let waiting = format!("if the source works, do that, wait for `dohle mirror status {name} --wait`, and try again");
+    Err(Status::failed_precondition(join_hints(message, [waiting.as_str(), ACCEPT_LOSS_HINT])))
 }
 
 /// Returns the name of a partition that stores copied records or offsets, and whose current leader has not reported.

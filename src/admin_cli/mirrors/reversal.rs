@@ -21,6 +21,7 @@ use serde::Serialize;
 use super::calls::{Progress, fetch_metadata, fetch_status, new_client, wait_for_partitions};
 use super::promotion::{self, Demotion, PromoteArgs, format_offsets, print_warnings};
 use super::source::read_login;
+use super::status::check_mark_can_end;
 use crate::admin_cli::target::{AdminAddress, AdminClient, render};
 use crate::admin_cli::topic_views;
 use crate::base::World;
@@ -213,6 +214,7 @@ impl Reversal<'_> {
             let message = format!("mirror {name} cannot copy from its source: {}", printable(error));
             return Err(CliError::refused(message).with_hint(hint));
         }
+        check_mark_can_end(status).map_err(|error| CliError { exit: Exit::Unsafe, ..error })?;
 
         let mut client = topic_views::new_client(&self.primary);
         let listed = self.primary.call_stream(client.list(ListTopicsRequest { include_internal: true })).await?;

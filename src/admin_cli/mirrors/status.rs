@@ -140,14 +140,21 @@ fn is_complete(status: &MirrorStatus, waited: Duration) -> Result<bool, CliError
         state => return Err(CliError::failed(format!("mirror {name} is {state}, so it copies nothing"))),
     }
 
-    if status.local_loss.is_some() {
-        return Ok(false);
-    }
-
     // A checkpoint is applied only when all records before it are here (M6).
     let Some(age_ms) = status.offsets_age_ms.filter(|age_ms| *age_ms < to_millis(waited)) else { return Ok(false) };
+    if status.local_loss.is_some() {
+        return check_mark_can_end(status).map(|()| false);
+    }
     let is_source_busy = status.lag_records.is_some_and(|lag| lag > 0) && status.error.is_none();
     Ok(status.is_caught_up || (is_source_busy && !status.lacks_topics && age_ms <= MAX_BUSY_CHECKPOINT_AGE_MS))
+}
+
+/// Fails if the mirror has a mark that waiting will not end.
+pub(super) fn check_mark_can_end(status: &MirrorStatus) -> Result<(), CliError> {
+    let Some(kept_by) = status.local_loss.as_ref().and_then(|loss| loss.kept_by.as_ref()) else { return Ok(()) };
+    let name = &status.name;
+    let error = CliError::failed(format!("mirror {name} is marked, and {}", printable(kept_by)));
+    Err(error.with_hint(format!("to exclude a group, run `dohle mirror alter {name} --exclude-groups GROUP`")))
 }
 
 /// Returns the time that is left if the lag keeps shrinking as it has during `elapsed`.
@@ -317,10 +324,16 @@ fn format_problems(status: &MirrorStatus) -> Vec<String> {
 
 fn format_local_loss(status: &MirrorStatus, loss: &MirrorLoss) -> String {
     let problem = printable(&LocalLoss::describe(&loss.topics, loss.has_more_topics));
-    let hint = if status.is_promoted {
-        "unless you have done so, move the groups back with `dohle group reset`"
-    } else {
-        "until the mirror has caught up again, a forced promotion needs --accept-loss"
+    let has_lost_records = !loss.topics.is_empty() || loss.has_more_topics;
+    let hint = match &loss.kept_by {
+        _ if status.is_promoted => "unless you have done so, move the groups back with `dohle group reset`".to_owned(),
+        Some(kept_by) => format!("{}. Until then, a forced promotion needs --accept-loss", printable(kept_by)),
+        None if has_lost_records => {
+            "until the mirror has caught up again, a forced promotion needs --accept-loss".to_owned()
+        }
+        None => {
+            return format!("note: {problem}. Nothing was lost, but for now a forced promotion needs --accept-loss\n");
+        }
     };
     format!("warning: {problem}, so an application could skip input\nhint: {hint}\n")
 }
@@ -355,10 +368,13 @@ mod tests {
     #[test]
     fn waiting_needs_a_checkpoint_from_after_its_start() {
         let behind = |lag_records| MirrorStatus { is_caught_up: false, lag_records, ..caught_up() };
+        let kept = MirrorLoss { kept_by: Some("a group".into()), ..MirrorLoss::default() };
         for (row, (status, waited_ms, expected)) in [
             (caught_up(), 1_000, Some(true)),
             (caught_up(), 800, Some(false)),
             (MirrorStatus { local_loss: Some(MirrorLoss::default()), ..caught_up() }, 1_000, Some(false)),
+            (MirrorStatus { local_loss: Some(kept.clone()), ..caught_up() }, 800, Some(false)),
+            (MirrorStatus { local_loss: Some(kept), ..caught_up() }, 1_000, None),
             (MirrorStatus { offsets_age_ms: None, ..caught_up() }, 1_000, Some(false)),
             (behind(Some(5)), 1_000, Some(true)),
             (MirrorStatus { lacks_topics: true, ..behind(Some(5)) }, 1_000, Some(false)),

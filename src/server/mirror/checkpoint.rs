@@ -13,6 +13,9 @@
 //! A pending checkpoint is kept until it is reached. A newer one would never be reached by a mirror with constant lag.
 //! In the meantime, the group coordinators learn which groups the source has, so that no consumer moves them here.
 //!
+//! A group whose offsets cannot be stored does not hold back the others. It does keep the mirror's mark, because it may
+//! have lost its earlier offsets here. The status then names the group, since waiting would not end the mark.
+//!
 //! - `reading.rs` defines a checkpoint, and `rules.rs` and `promotion.rs` make all decisions about one.
 //! - `brokers.rs` and `groups.rs` read from the source. `reader.rs` offers their readings to backups.
 //! - `delivery.rs` sends the offsets to the group coordinators here, whose brokers pass them to `store.rs`.
@@ -84,7 +87,7 @@ pub(super) struct Checkpoints {
     login: ClientProperties,
     tickets: Tickets,
     pending: Option<Checkpoint>,
-    /// The groups that had committed offsets in the last applied checkpoint.
+    /// The groups that had committed offsets in the last applied checkpoint, or that still keep the mark.
     known: BTreeSet<Text>,
     status: CheckpointStatus,
 }
@@ -99,6 +102,10 @@ pub(super) struct CheckpointStatus {
     pub copied_groups: u32,
     /// The ids of groups that need attention, each with a reason.
     pub skipped_groups: Vec<(String, String)>,
+    /// The reason why the last applied checkpoint could clear no mark, if it has not stored the offsets of a group.
+    pub unstored: Option<String>,
+    /// The mirror's revision in that checkpoint. A later one may exclude the group.
+    pub applied_revision: u64,
     /// Whether the source has a topic or a partition that has yet to be created here.
     pub needs_sync: bool,
 }
@@ -215,7 +222,8 @@ impl Checkpoints {
     ) -> Result<PromotionCheck, HintedError> {
         while let Some(Applied { checkpoint, copies, outcomes }) = Box::pin(self.run_round(round)).await? {
             // This checkpoint may be older than the mark. The next attempt reads one that can clear it.
-            if let Some(rejection) = promotion::find_mark(&round.broker.image(), round.mirror) {
+            let unstored = self.status.unstored.as_deref();
+            if let Some(rejection) = promotion::find_mark(&round.broker.image(), round.mirror, unstored) {
                 return Ok(rejection);
             }
             let earlier = first.take();
@@ -284,14 +292,20 @@ impl Checkpoints {
             if !starts.is_empty() {
                 follow_starts(round.broker, starts).await;
             }
-            if let Some(index) = rules::find_repaired_loss(checkpoint, &image, round.mirror)
+            let status = describe(checkpoint, &outcomes, round.mirror);
+            if status.unstored.is_none()
+                && let Some(index) = rules::find_repaired_loss(checkpoint, &image, round.mirror)
                 && let Err(error) = Box::pin(clear_loss(round, index)).await
             {
                 self.status.held_back_by = Some(format!("failed to record that the mirror has caught up: {error}"));
                 return Ok(None);
             }
-            self.status = describe(checkpoint, &outcomes);
-            self.known = groups.into_iter().filter(|group| !group.is_share_group).map(|group| group.id).collect();
+            self.status = status;
+
+            // The source may not list a group that it hides. The next checkpoint would overlook it, and clear the mark.
+            let is_marked = image.mirrors().local_loss(round.mirror.id).is_some();
+            self.known.retain(|id| is_marked && checkpoint.groups.unreadable.contains_key(id));
+            self.known.extend(groups.into_iter().filter(|group| !group.is_share_group).map(|group| group.id));
             return Ok(self.pending.take().map(|checkpoint| Applied { checkpoint, copies, outcomes }));
         }
         self.status.held_back_by = Some("a group coordinator here is unavailable; run `dohle status`".to_owned());
@@ -393,7 +407,7 @@ async fn clear_loss(round: Round<'_>, index: MetadataIndex) -> Result<(), Submit
     let origin = RecordOrigin {
         principal: "broker".to_owned(),
         api: "ClearMirrorLoss".to_owned(),
-        reason: format!("mirror {} caught up after this cluster may have lost copied records", round.mirror.name),
+        reason: format!("mirror {} caught up, and stored the offsets of all its groups", round.mirror.name),
         ..RecordOrigin::default()
     };
     Box::pin(round.broker.submit(&command, &origin, COMMAND_TIMEOUT)).await.map(drop)
@@ -404,13 +418,15 @@ fn index_copies(copies: Vec<PartitionCopy>) -> Copies {
 }
 
 /// Builds the status after a checkpoint has been applied.
-fn describe(checkpoint: &Checkpoint, outcomes: &Outcomes) -> CheckpointStatus {
+fn describe(checkpoint: &Checkpoint, outcomes: &Outcomes, mirror: &Mirror) -> CheckpointStatus {
     let copied = outcomes.values().filter(|outcome| **outcome == CopyOutcome::Stored).count();
     CheckpointStatus {
         applied_at: Some(checkpoint.began_at),
         held_back_by: None,
         copied_groups: u32::try_from(copied).unwrap_or(u32::MAX),
         skipped_groups: describe_skipped(&checkpoint.groups, outcomes),
+        unstored: rules::describe_unstored(&checkpoint.groups, outcomes),
+        applied_revision: mirror.revision,
         needs_sync: false,
     }
 }

@@ -38,10 +38,11 @@
 //!   leaders' reports.
 //!
 //!   A metadata entry *marks* the mirror with its index if it may make this cluster lose committed records of a copy,
-//!   other than a prefix, or if it may add a topic that earlier checkpoints have left out. That includes every election
-//!   of a log that is not provably intact, also in the internal topics that store the copied offsets. A recovery of the
-//!   metadata marks every mirror that is not promoted. The coordinator clears the mark by that index, once it has
-//!   stored a checkpoint that it began to read with the mark in its image.
+//!   other than a prefix. That includes every election of a log that is not provably intact, also in the internal
+//!   topics that store the copied offsets. So does an entry that widens the topic filter, or that starts to copy a
+//!   topic in a mirror which already had others, because earlier checkpoints may have left that topic out. A recovery
+//!   of the metadata marks every mirror that is not promoted. The coordinator clears the mark by that index, once a
+//!   checkpoint that it began to read with the mark in its image has stored the offsets of every selected group.
 //! - **M7.** Promotion is one metadata entry that sets the phase of all chosen topics to `Promoting`. Each leader then
 //!   stops copying, waits for its log to commit, reports `final_end`, aborts what is still open, waits again, and
 //!   reports `is_promoted`. From then on the partition is an ordinary one. No epoch changes. A disaster recovery may

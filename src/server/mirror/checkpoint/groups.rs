@@ -42,7 +42,7 @@ const UNSUPPORTED: &str = "the source cannot report the offsets of share groups;
 pub(super) struct GroupQuery<'a> {
     pub filter: &'a NameMatcher,
     pub topics: &'a BTreeSet<Text>,
-    /// The groups that had committed offsets in the last applied checkpoint.
+    /// The groups that had committed offsets in the last applied checkpoint, or that still keep the mirror's mark.
     pub known: &'a BTreeSet<Text>,
     /// The partitions in which to look for the offsets of open transactions.
     pub stable: Vec<(Text, Vec<i32>)>,

@@ -83,10 +83,15 @@ pub(super) fn find_lasting_obstacles(image: &Image, mirror: &Mirror, chosen: &[T
     (!obstacles.is_empty()).then(|| PromotionCheck { obstacles, ..PromotionCheck::default() })
 }
 
-/// Returns a rejection while the mirror is marked, because the controller would refuse the promotion.
-pub(super) fn find_mark(image: &Image, mirror: &Mirror) -> Option<PromotionCheck> {
+/// Returns a rejection while the mirror is marked, because the controller would refuse the promotion. `unstored` is the
+/// reason why the last checkpoint could clear no mark.
+pub(super) fn find_mark(image: &Image, mirror: &Mirror, unstored: Option<&str>) -> Option<PromotionCheck> {
     let loss = image.mirrors().local_loss(mirror.id)?;
-    Some(PromotionCheck::refuse(format!("{loss}; wait until the mirror has copied them")))
+    let obstacles = match unstored {
+        Some(reason) => vec![loss.to_string(), reason.to_owned()],
+        None => vec![format!("{loss}; wait until the mirror has caught up")],
+    };
+    Some(PromotionCheck { obstacles, ..PromotionCheck::default() })
 }
 
 /// Compares a checkpoint that was applied, with these `copies` and `outcomes`, with a `second` reading after that.

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::reading::{Checkpoint, Copies, Layout, Prefix, Scope, SourceGroups};
+use crate::base::counts::count_of;
 use crate::base::ids::{MetadataIndex, Offset, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
 use crate::broker::CONSUMER_OFFSETS;
@@ -87,7 +88,7 @@ pub(super) fn find_hold(
             continue;
         }
 
-        // The controller marks the mirror if it later copies a topic whose name has been in use here.
+        // The controller marks the mirror if such a topic joins it later.
         let is_left_out = image.mirrors().was_promoted(mirror.id, name) || image.topics().named(name).is_some();
         if !names.contains(name) && !is_left_out {
             return sync(format!(
@@ -173,7 +174,8 @@ fn find_lag(partition: &TopicPartition, end: Offset, position: Option<&MirrorPos
     })
 }
 
-/// Returns the index of the mirror's mark, if a reached checkpoint proves that the lost records are back.
+/// Returns the index of the mirror's mark, if a reached checkpoint proves that the missing records are here. The mark
+/// must still stay if [`describe_unstored`] finds a group.
 ///
 /// Its ends must have been read after the loss. They are then at least those of every earlier checkpoint. So it also
 /// covers the groups that it no longer contains, and offsets that another coordinator has stored or is still storing.
@@ -288,6 +290,22 @@ pub(super) fn list_skipped<'a>(
     unreadable.chain(outcomes.iter().filter_map(|(id, outcome)| Some((id, describe_outcome(*outcome)?))))
 }
 
+/// Returns why a reached checkpoint cannot clear a mark, unless it has stored the offsets of every selected group.
+pub(super) fn describe_unstored(groups: &SourceGroups, outcomes: &Outcomes) -> Option<String> {
+    let is_unstored = |id: &Text| match outcomes.get(id) {
+        Some(CopyOutcome::Stored) => false,
+        // A consumer group gets the source's offsets even while it is being tried here. A share group does not.
+        Some(CopyOutcome::InUse | CopyOutcome::Ahead) => groups.by_id.get(id).is_some_and(|group| group.is_share_group),
+        // Only a group that the source does not reveal is skipped without an outcome.
+        Some(CopyOutcome::JustCommitted | CopyOutcome::OtherKind | CopyOutcome::NoRoom) | None => true,
+    };
+    let unstored: Vec<_> = list_skipped(groups, outcomes).filter(|(id, _)| is_unstored(id)).collect();
+    let ((id, reason), rest) = unstored.split_first()?;
+    let others =
+        if rest.is_empty() { String::new() } else { format!(" (and {})", count_of(rest.len() as u64, "other group")) };
+    Some(format!("the mirror cannot store the offsets of group {}{others}, because {reason}", excerpt(id)))
+}
+
 /// Returns what the operator must know about a group's outcome, if anything.
 pub(super) fn describe_outcome(outcome: CopyOutcome) -> Option<&'static str> {
     Some(match outcome {
@@ -300,7 +318,9 @@ pub(super) fn describe_outcome(outcome: CopyOutcome) -> Option<&'static str> {
             "it has offsets of its own here, so the application could skip records after the promotion; delete the \
              group here, or exclude it with `dohle mirror alter` if it has moved here"
         }
-        CopyOutcome::OtherKind => "it is a share group in only one of the clusters; delete the group here",
+        CopyOutcome::OtherKind => {
+            "it is a share group in only one of the clusters; delete the group here, or exclude it"
+        }
         CopyOutcome::NoRoom => "this cluster has no room for its offsets; delete unused groups here, or exclude it",
     })
 }

@@ -328,11 +328,38 @@ fn a_checkpoint_that_was_read_with_an_outdated_filter_clears_no_mark() {
 }
 
 #[test]
+fn only_a_group_whose_offsets_were_not_stored_keeps_a_mark() {
+    // Each row shows whether the outcome keeps the mark for a consumer group, and for a share group.
+    for (outcome, expected) in [
+        (CopyOutcome::Stored, [false, false]),
+        (CopyOutcome::InUse, [false, true]),
+        (CopyOutcome::Ahead, [false, true]),
+        (CopyOutcome::JustCommitted, [true, true]),
+        (CopyOutcome::OtherKind, [true, true]),
+        (CopyOutcome::NoRoom, [true, true]),
+    ] {
+        let keeps_mark = [false, true].map(|is_share_group| {
+            let mut groups = Fixture::new().checkpoint.groups;
+            groups.by_id.get_mut("app").unwrap().is_share_group = is_share_group;
+            rules::describe_unstored(&groups, &Outcomes::from([(Text::from("app"), outcome)])).is_some()
+        });
+        assert_eq!(keeps_mark, expected, "{outcome:?}");
+    }
+
+    let mut it = Fixture::new();
+    it.checkpoint.groups.unreadable.extend(["a", "b"].map(|id| (Text::from(id), "it is hidden")));
+    let expected = "the mirror cannot store the offsets of group a (and 1 other group), because it is hidden";
+    assert_eq!(rules::describe_unstored(&it.checkpoint.groups, &it.outcomes).as_deref(), Some(expected));
+}
+
+#[test]
 fn a_mark_makes_a_planned_promotion_wait() {
     let mut it = Fixture::new();
-    assert_eq!(promotion::find_mark(&it.image, &it.mirror), None);
+    assert_eq!(promotion::find_mark(&it.image, &it.mirror, Some("a group")), None);
     it.apply(MirrorRecord::LossChanged { mirror: MIRROR, loss: Some(LocalLoss::default()) });
-    assert!(promotion::find_mark(&it.image, &it.mirror).is_some(), "the mark should be an obstacle");
+    assert!(promotion::find_mark(&it.image, &it.mirror, None).is_some(), "the mark should be an obstacle");
+    let obstacles = promotion::find_mark(&it.image, &it.mirror, Some("a group")).unwrap().obstacles.concat();
+    assert!(obstacles.contains("a group") && !obstacles.contains("wait"), "{obstacles}");
     assert_eq!(promotion::find_lasting_obstacles(&it.image, &it.mirror, &[]), None);
 }
 

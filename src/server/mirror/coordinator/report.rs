@@ -24,6 +24,9 @@ pub(super) struct Report {
     pub held_back_by: Option<String>,
     pub copied_groups: u32,
     pub skipped_groups: Vec<NotCopied>,
+    /// The reason why the last applied checkpoint could clear no mark, and the mirror's revision in it.
+    pub unstored: Option<String>,
+    pub checkpoint_revision: u64,
     /// The time at which the last complete comparison of topics and settings began.
     pub synced_at: Option<WallMillis>,
     pub synced_revision: u64,
@@ -51,6 +54,8 @@ impl Report {
             late_check_age_ms: self.late_checked_at.map(age),
             source_topic_ids: self.source_topics.iter().map(|id| encode_id(id.0)).collect(),
             synced_revision: self.synced_revision,
+            unstored: self.unstored.as_deref().map(make_printable),
+            checkpoint_revision: self.checkpoint_revision,
         }
     }
 }

@@ -321,6 +321,8 @@ impl Rounds {
         report.held_back_by = status.held_back_by;
         report.copied_groups = status.copied_groups;
         report.skipped_groups = skipped;
+        report.unstored = status.unstored;
+        report.checkpoint_revision = status.applied_revision;
     }
 
     async fn measure_topics(&self, source: &KafkaCluster) {
