@@ -198,10 +198,8 @@ impl PartitionError {
             Self::OffsetOutOfRange => ErrorCode::OffsetOutOfRange,
             Self::OffsetNotAvailable(_) => ErrorCode::OffsetNotAvailable,
             Self::NotEnoughReplicas(_) => ErrorCode::NotEnoughReplicas,
-            Self::RequestTimedOut => ErrorCode::RequestTimedOut,
+            Self::RequestTimedOut | Self::PossibleRetry { .. } => ErrorCode::RequestTimedOut,
             Self::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequenceNumber,
-            // After a sequence error, a client would take a new epoch and send the records again by itself.
-            Self::PossibleRetry { .. } => ErrorCode::InvalidRecord,
             Self::InvalidProducerEpoch => ErrorCode::InvalidProducerEpoch,
             Self::UnknownTransaction | Self::OutsideTransaction | Self::ContradictsStore => ErrorCode::InvalidTxnState,
             Self::CoordinatorFenced { .. } => ErrorCode::TransactionCoordinatorFenced,

@@ -4,6 +4,9 @@
 //! clusters can allocate the same id. The leader therefore reads the copied batch's header, and compares the two. If
 //! that shows neither the same records nor different ones, it refuses the batch. Acknowledging it could lose its
 //! records, and appending it could store them twice.
+//!
+//! The refusal is a timeout, so the producer retries until it gives up, and then reports that the outcome is unknown.
+//! After an error that it does not retry, it would renumber its other batches, which may have been copied too.
 
 use super::transactions::batch_info;
 use crate::base::ids::Offset;
@@ -29,7 +32,7 @@ impl PartitionInner {
         let found = self.producers.find_copied(&batch_info(batch));
         let Some(BatchCheck::Duplicate { base_offset, .. }) = found else { return Ok(None) };
         let stored = self.read_local_header(base_offset)?;
-        match stored.map_or(Comparison::Unknown, |stored| compare(&stored, batch.header())) {
+        match stored.map_or(Comparison::Unknown, |stored| compare(&stored, batch)) {
             Comparison::Same => Ok(found),
             Comparison::Different => Ok(None),
             Comparison::Unknown => Err(PartitionError::PossibleRetry { offset: base_offset }),
@@ -48,7 +51,14 @@ impl PartitionInner {
     }
 }
 
-fn compare(stored: &BatchHeader, sent: &BatchHeader) -> Comparison {
+fn compare(stored: &BatchHeader, sent: &Batch) -> Comparison {
+    // The checksum covers the time of the append, if the topic records that.
+    let mut sent = sent.clone();
+    if stored.attributes.has_append_time() {
+        sent.set_append_time(stored.max_timestamp);
+    }
+    let sent = sent.header();
+
     // No broker changes the first record's timestamp, even if it stamps the batch with the time of the append.
     if stored.base_timestamp != sent.base_timestamp {
         return Comparison::Different;
@@ -57,11 +67,9 @@ fn compare(stored: &BatchHeader, sent: &BatchHeader) -> Comparison {
         return Comparison::Same;
     }
 
-    // A broker that stamps or recompresses a batch changes its checksum, and another broker would do so differently.
-    let is_plain = |header: &BatchHeader| {
-        !header.attributes.has_append_time() && matches!(header.attributes.codec(), Ok(Codec::None))
-    };
-    if is_plain(stored) && is_plain(sent) { Comparison::Different } else { Comparison::Unknown }
+    // The checksum also differs if a broker has recompressed one of the batches, or has stamped only the new one.
+    let is_plain = matches!(stored.attributes.codec(), Ok(Codec::None));
+    if is_plain && stored.attributes == sent.attributes { Comparison::Different } else { Comparison::Unknown }
 }
 
 #[cfg(test)]
@@ -86,10 +94,11 @@ mod tests {
             (build(1, b"a"), build(2, b"a"), Comparison::Different),
             (build(1, b"a"), build(1, b"b"), Comparison::Different),
             (stamp(build(1, b"a"), 5), stamp(build(2, b"a"), 6), Comparison::Different),
-            (stamp(build(1, b"a"), 5), stamp(build(1, b"a"), 6), Comparison::Unknown),
-            (stamp(build(1, b"a"), 5), build(1, b"a"), Comparison::Unknown),
+            (stamp(build(1, b"a"), 5), stamp(build(1, b"a"), 6), Comparison::Same),
+            (stamp(build(1, b"a"), 5), stamp(build(1, b"b"), 6), Comparison::Different),
+            (build(1, b"a"), stamp(build(1, b"a"), 6), Comparison::Unknown),
         ] {
-            assert_eq!(compare(stored.header(), sent.header()), expected, "{stored:?} and {sent:?}");
+            assert_eq!(compare(stored.header(), &sent), expected, "{stored:?} and {sent:?}");
         }
     }
 }

@@ -393,7 +393,7 @@ fn check_batch(batch: &Batch, next_producer_id: ProducerId) -> Result<(), StopRe
     }
 
     // M8: ids below the next one are allowed, because this cluster's own batches come back when it becomes the standby.
-    // The promotion drops their producer state, in case they are another cluster's after all.
+    // Leaders ignore their producer state after the promotion, in case they are another cluster's after all.
     let without_kind = |id: ProducerId| id.with_transactional_bit(false).0;
     let distance = without_kind(header.producer_id).saturating_sub(without_kind(next_producer_id));
     if header.has_producer() && (0..FUTURE_PRODUCER_IDS).contains(&distance) {

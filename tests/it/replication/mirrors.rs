@@ -312,9 +312,9 @@ fn a_possible_retry_of_a_deleted_copied_batch_is_refused() {
 
     let error = leader.produce(vec![sent], Acks::Leader).unwrap_err();
     assert_eq!(error, PartitionError::PossibleRetry { offset: Offset(0) });
-    assert!(!error.code().is_retriable());
+    assert_eq!(error.code(), ErrorCode::RequestTimedOut, "the client must not take the batch for unwritten");
 
-    // A client takes a new epoch after such an error.
+    // A client takes a new epoch once it has given up.
     assert_eq!(leader.produce(vec![colliding_batch(1, 0)], Acks::Leader).unwrap().base, Offset(1));
 }
 
