@@ -241,6 +241,20 @@ fn a_reading_without_groups_is_published_at_once_and_only_until_a_group_exists()
 }
 
 #[test]
+fn a_reading_without_groups_is_left_out_while_a_mirror_is_marked() {
+    let mut image = source_image();
+    apply(&mut image, MetadataRecord::Mirror(MirrorRecord::Set(Mirror::example().into())));
+    let loss = Some(LocalLoss::default());
+    apply(&mut image, MetadataRecord::Mirror(MirrorRecord::LossChanged { mirror: Mirror::example().id, loss }));
+
+    let mut tracker = OffsetTracker::default();
+    tracker.adopt(Some(Arc::new(Offsets { groups: CommittedOffsets::new(), ..reading(10) })));
+    assert_eq!(tracker.published(&image), None);
+    tracker.adopt(Some(Arc::new(reading(10))));
+    assert!(tracker.published(&image).is_some(), "older offsets should stay");
+}
+
+#[test]
 fn offsets_are_not_published_with_an_image_that_may_lack_their_topics() {
     let image = source_image();
     let mut tracker = OffsetTracker::default();
