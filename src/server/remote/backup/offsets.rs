@@ -50,7 +50,12 @@ impl OffsetTracker {
 
     /// Returns the offsets for a backup of `image`. Adopted ones are ahead of it if they belong to lost metadata.
     pub(crate) fn published(&self, image: &Image) -> Option<Arc<Offsets>> {
-        self.published.clone().filter(|offsets| find_lag(offsets, image).is_none())
+        let offsets = self.published.clone().filter(|offsets| find_lag(offsets, image).is_none())?;
+
+        // A reading without groups means that no offsets are missing. While a mirror is marked, no newer
+        // reading can correct that, although the mirror goes on storing offsets.
+        let may_miss_groups = offsets.groups.is_empty() && find_marked_mirror(image).is_some();
+        (!may_miss_groups).then_some(offsets)
     }
 
     /// Returns what the offsets need that are in a backup, or may yet enter one.
@@ -161,9 +166,8 @@ pub(super) fn combine(
     mut ends: BTreeMap<PartitionKey, Offset>,
 ) -> Result<Offsets, HintedError> {
     // The ends here do not cover the offsets of a marked mirror, and a restore would make its copies writable.
-    let mirrors = image.mirrors();
-    if let Some(mirror) = mirrors.iter().find(|mirror| !mirror.is_promoted && mirrors.local_loss(mirror.id).is_some()) {
-        return Err(HintedError::new(format!("mirror {} may lack output, and has yet to catch up", mirror.name)));
+    if let Some(name) = find_marked_mirror(image) {
+        return Err(HintedError::new(format!("mirror {name} may lack output; run `dohle mirror status {name}`")));
     }
     for topic in tiered_topics(image) {
         if topic.partitions().any(|(index, _)| !ends.contains_key(&(topic.id, index))) {
@@ -188,6 +192,13 @@ pub(super) fn combine(
     let topics = image.topics().iter().map(|topic| topic.id).chain(deleted);
     let unawaited = topics.filter(|topic| !is_uploaded(image, *topic)).collect();
     Ok(Offsets { read_at, groups, ends, starts: BTreeMap::new(), unawaited })
+}
+
+/// Returns the name of a mirror that is marked and not promoted (M6).
+fn find_marked_mirror(image: &Image) -> Option<&str> {
+    let mirrors = image.mirrors();
+    let marked = mirrors.iter().find(|mirror| !mirror.is_promoted && mirrors.local_loss(mirror.id).is_some())?;
+    Some(&*marked.name)
 }
 
 /// Returns a partition that the store does not have up to its end yet, and that end.
