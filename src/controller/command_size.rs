@@ -159,6 +159,7 @@ impl CommandSize {
                 | RemoteCommand::RenewRemoteClaim { .. }
                 | RemoteCommand::ReportRemoteClaim { .. }
                 | RemoteCommand::ReportRemoteReader { .. }
+                | RemoteCommand::VouchForBroker { .. }
                 | RemoteCommand::ForgetRemoteTopics { .. }
                 | RemoteCommand::TakeRemoteStore { .. }
                 | RemoteCommand::SkipSchemaIds { .. },

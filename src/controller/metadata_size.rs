@@ -133,6 +133,7 @@ fn is_essential(command: &Command, image: &Image) -> bool {
             | RemoteCommand::RenewRemoteClaim { .. }
             | RemoteCommand::ReportRemoteClaim { .. }
             | RemoteCommand::ReportRemoteReader { .. }
+            | RemoteCommand::VouchForBroker { .. }
             | RemoteCommand::ForgetRemoteTopics { .. }
             | RemoteCommand::TakeRemoteStore { .. }
             | RemoteCommand::SkipSchemaIds { .. },

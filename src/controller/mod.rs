@@ -331,6 +331,8 @@ pub enum RemoteCommand {
     },
     /// Reports whether a broker saw the cluster's directory while `claim` was the current claim.
     ReportRemoteReader { node: NodeId, claim: Claim, is_reader: bool },
+    /// Passes the proof of continuity on to a registration that the known broker `node` has seen (T8).
+    VouchForBroker { node: NodeId, epoch: BrokerEpoch, other: NodeId, other_epoch: BrokerEpoch },
     /// Reports that the objects of purged topics have been deleted.
     ForgetRemoteTopics { topics: Vec<TopicId> },
     /// Ends a conflict with another cluster, by making a claim whose number is above all that are in the store.
@@ -561,6 +563,9 @@ fn dispatch_remote(draft: &mut Draft<'_>, command: &RemoteCommand) -> Result<(),
         }
         RemoteCommand::ReportRemoteReader { node, claim, is_reader } => {
             remote_store::report_reader(draft, *node, *claim, *is_reader);
+        }
+        RemoteCommand::VouchForBroker { node, epoch, other, other_epoch } => {
+            remote_store::vouch(draft, (*node, *epoch), (*other, *other_epoch));
         }
         RemoteCommand::ForgetRemoteTopics { topics } => remote_store::forget_topics(draft, topics),
         RemoteCommand::TakeRemoteStore { node, number, token, has_takeover } => {

@@ -43,6 +43,7 @@ impl Command {
                 | RemoteCommand::RenewRemoteClaim { .. }
                 | RemoteCommand::ReportRemoteClaim { .. }
                 | RemoteCommand::ReportRemoteReader { .. }
+                | RemoteCommand::VouchForBroker { .. }
                 | RemoteCommand::ForgetRemoteTopics { .. },
             )
             | Self::AllocateProducerIds { .. } => Priority::Routine,

@@ -6,19 +6,20 @@
 //! - The brokers that run when the directory is created, or when an operator claims it, are *known*.
 //! - A broker that restarts is no longer known. Nothing on its machine could show that it is the original, because a
 //!   virtual machine that is resumed from a snapshot even has the same boot and the same mounts.
-//! - While a known broker runs, all running brokers become known. This is checked at each registration and each claim.
-//! - If a claim finds no known broker running, the cluster has *inherited* all objects, and the running brokers become
-//!   the only known ones. A later clone of this cluster therefore inherits what this one uploads.
+//! - A known broker *vouches* for each registration that it sees, which makes that broker known.
+//! - If an unknown broker makes a claim, the cluster has *inherited* all objects, and the running brokers become the
+//!   only known ones. A later clone of this cluster therefore inherits what this one uploads.
 //!
 //! A process deletes objects only after a claim that was made since its registration, so the decision always comes
-//! first. Whether a broker counts as running depends on a timeout, but a broker of the original never does in a clone.
+//! first. A session proves nothing, because a snapshot of a running controller has the sessions of brokers that have
+//! just stopped. It only makes the claim of an unknown broker wait, in case a known one is about to vouch for it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::draft::Draft;
 use super::{Rejection, RejectionCode};
-use crate::base::ids::{NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use crate::metadata::MetadataRecord;
 use crate::metadata::nodes::{Node, Registration};
 use crate::metadata::remote::{Claim, Ownership, RemoteRecord, RemoteStore};
@@ -47,15 +48,32 @@ pub(super) fn renew_claim(draft: &mut Draft<'_>, node: NodeId, previous: Claim, 
     }
     let index = draft.env.index;
     let running = find_running(draft, node);
+    let vouchers: BTreeSet<NodeId> = draft.image().remote_brokers().filter(|it| running.contains(it)).collect();
     let nodes = draft.image().nodes().clone();
     change_store(draft, |store| {
         let mut next = store.renewed(node, previous, token, index)?;
         next.known_brokers.retain(|known| nodes.get(*known).is_some());
-        if !next.pass_on_proof(&running) {
+        if !next.known_brokers.contains(&node) {
+            if !next.known_brokers.is_disjoint(&vouchers) {
+                return None;
+            }
             next.inherited_before = Some(next.claim);
             next.known_brokers = running;
         }
         Some(next)
+    });
+}
+
+/// Makes `other` known if `sender` is. The sender names the epoch of `other`, so it was still running after that
+/// process had registered, however long the command was delayed.
+pub(super) fn vouch(draft: &mut Draft<'_>, sender: (NodeId, BrokerEpoch), other: (NodeId, BrokerEpoch)) {
+    if draft.node(sender.0, sender.1).is_err() || draft.node(other.0, other.1).is_err() {
+        return;
+    }
+    change_store(draft, |store| {
+        let mut next = store.clone();
+        let has_changed = store.known_brokers.contains(&sender.0) && next.known_brokers.insert(other.0);
+        has_changed.then_some(next)
     });
 }
 
@@ -81,8 +99,7 @@ pub(super) fn take(draft: &mut Draft<'_>, node: NodeId, number: u64, token: u64,
     }
 }
 
-/// Decides whether the process that has just registered as `node` is known. This cannot wait for the next claim,
-/// because all brokers may restart in turn before it, for example while the store is down.
+/// Makes the process that has just registered as `node` unknown, and notices if it has started from copied files.
 pub(super) fn note_registration(draft: &mut Draft<'_>, node: NodeId, earlier: Option<&Registration>) {
     let image = draft.image();
     let Some(registered) = image.nodes().get(node).filter(|_| image.remote().store().is_some()) else { return };
@@ -91,10 +108,10 @@ pub(super) fn note_registration(draft: &mut Draft<'_>, node: NodeId, earlier: Op
     change_store(draft, |store| {
         let mut next = store.clone();
         next.known_brokers.remove(&node);
-        let has_proof = next.pass_on_proof(&running);
+        let has_known_broker = !next.known_brokers.is_disjoint(&running);
 
         // No restart explains copied files. Such a cluster does not compete, so the original's uploads never stop.
-        if is_copy && !has_proof {
+        if is_copy && !has_known_broker {
             next.is_forked |= next.ownership != Ownership::Foreign;
             next = next.surrendered();
         }
@@ -118,8 +135,7 @@ pub(super) fn expect_lost_store(draft: &mut Draft<'_>, node: NodeId) {
     }
 }
 
-/// Returns the brokers whose registered processes have acted in this cluster: the sender of the command, and those that
-/// have a session. A clone also has the registrations of the original's processes, but no contact with them.
+/// Returns the sender of the command, and the brokers that have a session. Some of those may have just stopped.
 fn find_running(draft: &Draft<'_>, sender: NodeId) -> BTreeSet<NodeId> {
     let is_running = |node: &&Node| node.id == sender || (draft.env.is_connected)(node);
     draft.image().nodes().iter().filter(is_running).map(|node| node.id).collect()

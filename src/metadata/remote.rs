@@ -142,9 +142,9 @@ pub struct RemoteStore {
     /// The brokers that can read the directory, because they have seen its marker since they last registered.
     pub readers: BTreeSet<NodeId>,
     /// The brokers whose registered processes are known to belong to this cluster. A clone has the same set, so only a
-    /// member that is running proves anything.
+    /// command from a member proves anything.
     pub known_brokers: BTreeSet<NodeId>,
-    /// The last claim for which no known broker was running, unless an operator has claimed the directory since. This
+    /// The last claim that an unknown broker has made, unless an operator has claimed the directory since. This
     /// cluster may be a clone, so it keeps every object that it has not written since that claim (T9).
     pub inherited_before: Option<Claim>,
     /// The number of the last claim that came with a takeover, or 0. A backup from before that claim may have been

@@ -106,15 +106,6 @@ impl RemoteStore {
         Self { ownership: Ownership::Foreign, is_claim_verified: true, ..self.clone() }
     }
 
-    /// Passes the proof of continuity on to all `running` brokers if one of them has it, and returns whether one has.
-    pub(crate) fn pass_on_proof(&mut self, running: &BTreeSet<NodeId>) -> bool {
-        let has_proof = !self.known_brokers.is_disjoint(running);
-        if has_proof {
-            self.known_brokers.extend(running);
-        }
-        has_proof
-    }
-
     /// Returns whether `node` may have no proof of continuity, while the store may lack the fork marker for that (T8).
     pub(crate) fn awaits_fork_marker(&self, node: NodeId) -> bool {
         let is_marker_pending = self.inherited_before == Some(self.claim) && !self.is_claim_verified;

@@ -67,8 +67,8 @@
 //!   `verified_index` is the index of the claim before the last verified one, so that the loser has had a whole round
 //!   to leave its notice.
 //!
-//!   A claim proves *continuity* only if a *known* broker has kept running. Every restart makes a broker unknown until
-//!   it runs together with a known one, because nothing on a machine distinguishes it from a resumed snapshot. Rolling
+//!   A claim proves *continuity* only if a *known* broker makes it. Every restart makes a broker unknown until a known
+//!   one has seen its registration, because nothing on a machine distinguishes it from a resumed snapshot. Rolling
 //!   restarts therefore keep the proof, and any stop of all brokers loses it. A cluster that starts from copied files
 //!   without such a broker, or from recovered metadata, acts as if it had lost.
 //!

@@ -1,6 +1,6 @@
 //! Converts the commands of tiered storage to and from protobuf.
 
-use crate::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex};
+use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, Offset, PartitionIndex};
 use crate::controller::{RemoteAction, RemoteCommand, RemoteLogChange};
 use crate::grpc::controller as proto;
 use crate::grpc::metadata::{Empty, RemoteTopics};
@@ -36,6 +36,12 @@ pub(super) fn encode_command(command: &RemoteCommand) -> proto::RemoteCommand {
             let claim = Some(encode_claim(*claim));
             Action::ReportReader(proto::ReportRemoteReader { node_id: node.0, claim, is_reader: *is_reader })
         }
+        RemoteCommand::VouchForBroker { node, epoch, other, other_epoch } => Action::Vouch(proto::VouchForBroker {
+            node_id: node.0,
+            epoch: epoch.0,
+            other_id: other.0,
+            other_epoch: other_epoch.0,
+        }),
         RemoteCommand::ForgetRemoteTopics { topics } => {
             Action::ForgetTopics(RemoteTopics { topic_ids: encode_topic_ids(topics) })
         }
@@ -82,6 +88,12 @@ pub(super) fn decode_command(command: proto::RemoteCommand) -> Result<RemoteComm
             let claim = decode_claim(it.claim.ok_or(MalformedRecord::Missing("claim"))?);
             RemoteCommand::ReportRemoteReader { node: NodeId(it.node_id), claim, is_reader: it.is_reader }
         }
+        Action::Vouch(it) => RemoteCommand::VouchForBroker {
+            node: NodeId(it.node_id),
+            epoch: BrokerEpoch(it.epoch),
+            other: NodeId(it.other_id),
+            other_epoch: BrokerEpoch(it.other_epoch),
+        },
         Action::ForgetTopics(it) => RemoteCommand::ForgetRemoteTopics { topics: decode_topic_ids(&it.topic_ids)? },
         Action::TakeStore(it) => RemoteCommand::TakeRemoteStore {
             node: NodeId(it.node_id),

@@ -61,6 +61,20 @@ impl Site {
         change(&mut registration);
         self.world.join(registration, previous);
         self.world.disconnected.retain(|other| *other != NodeId(node));
+
+        let unfenced = self.world.image.nodes().iter().filter(|other| !other.is_fenced()).map(|other| other.id);
+        let running: Vec<NodeId> = unfenced.filter(|other| !self.world.disconnected.contains(other)).collect();
+        for other in running {
+            let command = self.vouch(other.0, node);
+            self.world.run_ok(command);
+        }
+    }
+
+    /// Returns the command with which the current process of `node` vouches for that of `other`.
+    fn vouch(&self, node: i32, other: i32) -> Command {
+        let (node, other) = (NodeId(node), NodeId(other));
+        let (epoch, other_epoch) = (self.world.epoch(node), self.world.epoch(other));
+        Command::Remote(RemoteCommand::VouchForBroker { node, epoch, other, other_epoch })
     }
 
     /// Ends all sessions. The registrations stay in the metadata, and are not even fenced, as in a new clone.
@@ -358,6 +372,27 @@ fn no_broker_proves_continuity_after_a_full_restart() {
     // The fork markers of these claims make no leader wait after a recovery of this metadata.
     let recovered = site.store().surrendered();
     assert!(unproven.iter().all(|claim| recovered.has_made_claim(claim.number, claim.token)));
+}
+
+#[test]
+fn the_session_of_a_stopped_broker_proves_nothing() {
+    let mut site = Site::new();
+    let delayed = site.vouch(2, 1);
+
+    // The controller was resumed from a snapshot, so it still has a session with node 2, which no longer runs.
+    let incarnation = IncarnationId(text_id("clone"));
+    let previous_epoch = site.world.epoch(NodeId(1));
+    site.world.join(Registration { incarnation, has_remote_store: true, ..registration(1) }, Some(previous_epoch));
+    site.ignore(&delayed);
+    site.ignore(&site.vouch(1, 1));
+
+    // The claim waits for node 2 to vouch, until that session has ended.
+    let previous = site.store().claim;
+    let report = RemoteCommand::ReportRemoteClaim { claim: previous, ownership: Ownership::Sole, newest: 0 };
+    site.apply(&Command::Remote(report));
+    site.ignore(&Command::Remote(RemoteCommand::RenewRemoteClaim { node: NodeId(1), previous, token: 8 }));
+    site.world.fence(2);
+    assert!(!site.renew(1));
 }
 
 #[test]

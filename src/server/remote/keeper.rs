@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join3};
+use futures_util::future::join3;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
@@ -28,6 +28,9 @@ use crate::remote::{Bucket, RemoteAccess};
 
 /// The longest pause after a round that failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
+
+/// The pause after a failure to vouch for a broker. It is short, because a rolling restart may stop this one next.
+const VOUCH_RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// The most brokers that a broker lets try first to create the directory.
 const MAX_EARLIER_CREATORS: usize = 3;
@@ -111,7 +114,27 @@ impl RemoteService {
             let sweeps = Box::pin(service.sweep_garbage(&shared));
             join3(service.record_history(), backups, sweeps).await;
         });
-        join(Box::pin(self.run_rounds(&bucket, &mut schedule)), maintenance).await;
+        let rounds = Box::pin(self.run_rounds(&bucket, &mut schedule));
+        join3(rounds, Box::pin(self.vouch_for_brokers()), maintenance).await;
+    }
+
+    /// Passes this broker's proof of continuity on to each broker that registers (T8). This cannot wait for the next
+    /// round, because all brokers may restart in turn before it, for example while the store is down.
+    async fn vouch_for_brokers(&self) {
+        let broker = &self.0.broker;
+        let mut images = broker.images();
+        loop {
+            let command = plan_vouch(broker, &images.borrow_and_update());
+            if let Some(command) = command
+                && submit(broker, &command, "VouchForBroker").await.is_err()
+            {
+                sleep(VOUCH_RETRY_PAUSE).await;
+                continue;
+            }
+            if images.changed().await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Waits until the cluster has a directory, and proposes one if no other broker does.
@@ -308,6 +331,18 @@ impl RemoteService {
         self.0.status.lock().deleted_objects += objects;
         sweep.error.map_or(forgotten, |error| Err(error.into()))
     }
+}
+
+/// Returns the command that vouches for an unknown broker, if there is one and this broker is known.
+fn plan_vouch(broker: &Broker, image: &Image) -> Option<Command> {
+    let known = &image.remote().store()?.known_brokers;
+    let node = broker.node();
+    if !known.contains(&node) {
+        return None;
+    }
+    let other = image.nodes().iter().find(|other| !known.contains(&other.id))?;
+    let epoch = broker.epoch()?;
+    Some(Command::Remote(RemoteCommand::VouchForBroker { node, epoch, other: other.id, other_epoch: other.epoch }))
 }
 
 /// Returns whether inheritance deserves a warning. Without tiered topics, only a few backups are kept, and a foreign
