@@ -8,6 +8,7 @@ use tokio::sync::oneshot;
 
 use super::appends::QueuedAppend;
 use super::transactions::batch_info;
+use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
 use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
@@ -110,7 +111,12 @@ impl PartitionInner {
                 self.hold_charges(admitted);
                 offsets
             }
-            BatchCheck::Duplicate { base_offset, last_offset, .. } => (base_offset, last_offset),
+            BatchCheck::Duplicate { base_offset, last_offset, timestamp } => {
+                // The retry was stamped with the current time, but consumers see the original's.
+                let mut result = self.append_result(base_offset, last_offset, batches.first(), acks);
+                result.append_time = result.append_time.map(|_| WallMillis(timestamp));
+                return Ok(result);
+            }
             BatchCheck::OutOfOrderSequence { expected } => {
                 return Err(PartitionError::OutOfOrderSequence { expected: expected.0 });
             }

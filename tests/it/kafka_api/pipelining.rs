@@ -231,3 +231,23 @@ fn pipelined_batches_stay_in_order_beyond_the_inline_budget() {
         }
     }
 }
+
+#[test]
+fn a_retry_gets_the_append_time_of_its_original() {
+    let cluster = Cluster::start(1, &["log.message.timestamp.type=LogAppendTime"]);
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let topic = create(&mut wire, TOPIC, 1);
+    wire.produce(topic, 0, b"waits for the leader");
+    let built = BatchBuilder::idempotent(ProducerId(7), ProducerEpoch(0), 0).record(now(), None, None, &[]).build();
+    let request = produce_request(topic, 0, built.parts().map(|part| &part[..]).concat().into());
+    let mut send = || {
+        let response = wire.call_latest(&request);
+        let partition = &response.responses[0].partition_responses[0];
+        (partition.base_offset, partition.log_append_time_ms)
+    };
+
+    let (offset, appended_at) = send();
+    assert!(offset == 1 && appended_at > 0, "the batch got offset {offset} and time {appended_at}");
+    poll_until("the clock has advanced", now, |now| now.0 > appended_at);
+    assert_eq!(send(), (offset, appended_at));
+}
