@@ -145,7 +145,7 @@ pub(super) fn check_promotion(
              only killed. The copied group offsets may be incomplete, or stand for missing output"
         )
     } else {
-        format!("{loss}. Nothing was lost, but unless the topic is new, copied group offsets may stand for its records")
+        format!("{loss}. Unless the topic is new at the source, copied group offsets may stand for its records")
     };
 
     // A recovered mirror never copies again, so waiting cannot help.

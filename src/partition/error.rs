@@ -49,7 +49,7 @@ pub enum PartitionError {
     OutOfOrderSequence { expected: i32 },
     #[error(
         "the batch may repeat the one at offset {offset}, which is from before this topic was promoted or adopted, and \
-         the two cannot be compared; read that offset before you send the records again"
+         the two cannot be compared, so its records may already be stored"
     )]
     PossibleRetry { offset: Offset },
     #[error("the producer was fenced by a newer producer epoch")]

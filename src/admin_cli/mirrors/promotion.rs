@@ -227,6 +227,7 @@ fn describe_losses(status: &MirrorStatus, pending: &[&MirrorTopicStatus]) -> Str
         format!("a forced promotion of {} cannot be undone:", count_of(pending.len() as u64, "topic")),
         format!("Records that were not copied are lost: {records}{since}."),
         format!("The group offsets are {age}, so consumers repeat what they have read since."),
+        "Topics that the source has gained since then may be missing entirely.".to_owned(),
         "Open transactions are aborted. A transaction can survive in only some of its partitions.".to_owned(),
         "Promote all topics of one application together, or it can skip input whose output was lost.".to_owned(),
         "The source is not fenced. If it returns, keep its clients from writing to it.".to_owned(),

@@ -332,7 +332,7 @@ fn format_local_loss(status: &MirrorStatus, loss: &MirrorLoss) -> String {
             "until the mirror has caught up again, a forced promotion needs --accept-loss".to_owned()
         }
         None => {
-            return format!("note: {problem}. Nothing was lost, but for now a forced promotion needs --accept-loss\n");
+            return format!("note: {problem}. Until it has, a forced promotion needs --accept-loss\n");
         }
     };
     format!("warning: {problem}, so an application could skip input\nhint: {hint}\n")

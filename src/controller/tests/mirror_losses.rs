@@ -215,7 +215,7 @@ fn a_topic_that_joins_other_topics_marks_the_mirror() {
 
     let forced = site.force(&[site.orders], false);
     let message = site.world.run(&forced).1.unwrap_err().message;
-    assert!(message.contains("has joined the mirror") && message.contains("Nothing was lost"), "{message}");
+    assert!(message.contains("has joined the mirror") && message.contains("Unless the topic is new"), "{message}");
     site.catch_up();
     site.repeat(&forced);
 }

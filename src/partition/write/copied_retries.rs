@@ -5,7 +5,7 @@
 //! that shows neither the same records nor different ones, it refuses the batch. Acknowledging it could lose its
 //! records, and appending it could store them twice.
 //!
-//! The refusal is a timeout, so the producer retries until it gives up, and then reports that the outcome is unknown.
+//! The error is a timeout, so the producer retries until it gives up, and then reports that the outcome is unknown.
 //! After an error that it does not retry, it would renumber its other batches, which may have been copied too.
 
 use super::transactions::batch_info;

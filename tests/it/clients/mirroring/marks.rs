@@ -33,7 +33,7 @@ fn a_topic_that_has_joined_holds_up_a_forced_promotion_and_a_planned_one_waits_f
     wait_for_status(&target, 1, "the mirror is marked", |status| status["local_loss"]["topics"] == json!([]));
     run_mirror(&target, "promote", "--force --yes").assert_fails(REFUSED, "has joined the mirror");
     let status = run_mirror(&target, "status", "").ok();
-    assert!(status.contains("Nothing was lost") && !status.contains("skip input"), "{status}");
+    assert!(status.contains("Until it has, a forced") && !status.contains("skip input"), "{status}");
 
     producer.commit_transaction(TIMEOUT).unwrap();
     promote(&target, 1);
