@@ -4,6 +4,7 @@
 
 use super::consumer;
 use super::env::{ClientInfo, Env};
+use super::error::GroupError;
 use super::kind::{Group, GroupKind};
 use super::shard::GroupCoordinatorShard;
 use crate::base::quote::excerpt;
@@ -75,5 +76,5 @@ impl GroupCoordinatorShard {
 }
 
 fn not_found(message: String) -> ConsumerGroupHeartbeatResponse {
-    consumer::GroupError::new(ErrorCode::GroupIdNotFound, message).into()
+    GroupError::new(ErrorCode::GroupIdNotFound, message).into()
 }

@@ -4,12 +4,12 @@
 //! triggers the conversion, both on the active coordinator and during replay.
 
 use super::classic::ClassicGroup;
-use super::consumer::{self, ConsumerGroup};
+use super::consumer::ConsumerGroup;
 use super::env::{Env, MigrationPolicy, TopicFilter};
+use super::error::GroupError;
 use super::kind::{Group, GroupKind};
 use super::records::{GroupMetadataKey, OffsetsRecord};
 use super::shard::GroupCoordinatorShard;
-use crate::base::ledger::LimitExceeded;
 use crate::coordinator::AppendError;
 use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use crate::kafka_wire::{ErrorCode, Text};
@@ -32,18 +32,17 @@ impl GroupCoordinatorShard {
         env: &mut Env<'_>,
         request: &ConsumerGroupHeartbeatRequest,
         topic_filter: Option<&TopicFilter>,
-    ) -> Result<(), consumer::GroupError> {
+    ) -> Result<(), GroupError> {
         let id = &request.group_id;
-        self.check_not_deleting(env.now, id)
-            .map_err(|code| consumer::GroupError::new(code, "The group is being deleted."))?;
-        self.admit_group(env, id).map_err(memory_error)?;
+        self.check_not_deleting(env.now, id).map_err(|code| GroupError::new(code, "The group is being deleted."))?;
+        self.admit_group(env, id)?;
         match self.by_id.get(id).map(|group| &group.kind) {
             Some(GroupKind::Consumer(_) | GroupKind::Share(_)) => return Ok(()),
             Some(GroupKind::Classic(group)) if group.written_at().is_some() || !group.is_empty() => {
                 check_upgrade(env, request, group)?;
                 let records = ConsumerGroup::upgrade_records(id, group, env.image, topic_filter)
                     .map_err(|error| upgrade_error(id, &error.message))?;
-                ConsumerGroup::admit_upgrade(env, group, &records).map_err(memory_error)?;
+                ConsumerGroup::admit_upgrade(env, group, &records)?;
                 let tombstone = OffsetsRecord::GroupMetadata(GroupMetadataKey { group: id.clone() }, None);
                 let tombstone = group.written_at().map(|_| tombstone);
                 let replies = group.rejoin_responses();
@@ -82,7 +81,7 @@ fn check_upgrade(
     env: &Env<'_>,
     request: &ConsumerGroupHeartbeatRequest,
     group: &ClassicGroup,
-) -> Result<(), consumer::GroupError> {
+) -> Result<(), GroupError> {
     let size = group.members().len();
     let max_size = env.settings.consumer.max_size;
     let reject = |reason: &str| Err(upgrade_error(&request.group_id, reason));
@@ -95,7 +94,7 @@ fn check_upgrade(
     } else if size > max_size {
         reject("the group size exceeds the consumer group maximum size")
     } else if size == max_size && !group.contains_member(&request.member_id, request.instance_id.as_ref()) {
-        Err(consumer::GroupError::max_size_reached(max_size))
+        Err(GroupError::max_size_reached(max_size))
     } else if count_metadata_bytes(group) > env.log.max_batch_bytes() {
         // An upgrade writes one batch, which includes all of this metadata. Decoding it first could take a second.
         reject("the metadata of its members exceeds max.message.bytes of __consumer_offsets")
@@ -109,11 +108,7 @@ fn count_metadata_bytes(group: &ClassicGroup) -> usize {
     protocols.map(|protocol| protocol.metadata.len()).sum()
 }
 
-fn memory_error(rejection: LimitExceeded) -> consumer::GroupError {
-    consumer::GroupError::new(ErrorCode::CoordinatorNotAvailable, rejection.to_string())
-}
-
-fn upgrade_error(id: &Text, reason: &str) -> consumer::GroupError {
+fn upgrade_error(id: &Text, reason: &str) -> GroupError {
     let message = format!("Cannot upgrade classic group {id} to consumer group because {reason}.");
-    consumer::GroupError::new(ErrorCode::GroupIdNotFound, message)
+    GroupError::new(ErrorCode::GroupIdNotFound, message)
 }

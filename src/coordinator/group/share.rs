@@ -7,11 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::consumer::{GroupError, JOIN_EPOCH, LEAVE_EPOCH, default_heartbeat_interval_ms, hash_topics};
+use super::consumer::{JOIN_EPOCH, LEAVE_EPOCH, default_heartbeat_interval_ms};
 use super::diagnosis::{Diagnosis, MemberStatus};
 use super::env::{ClientInfo, Env};
+use super::error::GroupError;
 use super::events::{Cause, GroupEvent, GroupEventKind, MemberLabel, Reason};
 use super::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES};
+use super::reconcile::hash_topics;
 use super::records::{self, OffsetsRecord};
 use crate::base::ids::{Offset, TopicId};
 use crate::base::ledger::Owner;

@@ -1,8 +1,9 @@
 //! Routes requests and log records to share groups. Unlike other groups, a share group never changes its type.
 
 use super::classic::ClassicGroup;
-use super::consumer::{GroupError, JOIN_EPOCH, LEAVE_EPOCH};
+use super::consumer::{JOIN_EPOCH, LEAVE_EPOCH};
 use super::env::{ClientInfo, Env};
+use super::error::GroupError;
 use super::kind::{Group, GroupKind};
 use super::records::OffsetsRecord;
 use super::shard::GroupCoordinatorShard;

@@ -6,6 +6,7 @@ use super::codec::{decode_target, encode_target};
 use super::member::{CurrentAssignment, MemberInfo};
 use crate::base::clock::WallMillis;
 use crate::coordinator::group::assignor::TopicIdPartition;
+use crate::coordinator::group::reconcile::{AssignmentEpoch, GroupEpoch};
 use crate::kafka_wire::Text;
 use crate::kafka_wire::internal_topics::consumer_offsets;
 use crate::kafka_wire::internal_topics::consumer_offsets::OffsetsRecord;
@@ -25,29 +26,6 @@ pub enum Change {
     Member(Text, Option<MemberInfo>),
     Target(Text, Option<BTreeSet<TopicIdPartition>>),
     Current(Text, Option<CurrentAssignment>),
-}
-
-/// The group epoch, which is incremented by every change that requires a new target assignment.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct GroupEpoch {
-    pub epoch: i32,
-    /// A hash of the ids and partition counts of the subscribed topics.
-    pub topics_hash: i64,
-}
-
-impl GroupEpoch {
-    /// Returns the next epoch, saturating on overflow because a replayed record may contain any value.
-    pub fn next(self) -> i32 {
-        self.epoch.saturating_add(1)
-    }
-}
-
-/// The group epoch for which the target assignment was computed.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub struct AssignmentEpoch {
-    pub epoch: i32,
-    /// The time at which the target assignment was computed, or 0 if it never was.
-    pub timestamp: WallMillis,
 }
 
 /// The topics that match a subscribed regular expression.

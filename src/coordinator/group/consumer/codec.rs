@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::change::{AssignmentEpoch, GroupEpoch, ResolvedRegex};
-use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, MemberState, Subscription};
+use super::change::ResolvedRegex;
+use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, Subscription};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{PartitionIndex, TopicId, Uuid};
 use crate::base::ledger::Owner;
 use crate::coordinator::group::assignor::TopicIdPartition;
+use crate::coordinator::group::reconcile::{AssignmentEpoch, GroupEpoch, MemberState};
 use crate::kafka_wire::Text;
 use crate::kafka_wire::internal_topics::consumer_offsets;
 use consumer_offsets::consumer_group_current_member_assignment::{

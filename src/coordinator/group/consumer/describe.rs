@@ -13,6 +13,7 @@ use crate::coordinator::group::Env;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::classic::decode_topics_in_use;
 use crate::coordinator::group::offsets::TopicsInUse;
+use crate::coordinator::group::reconcile::assignment_state;
 use crate::kafka_wire::Text;
 use crate::kafka_wire::budget::{ResponseBudget, ResponseTooLarge, entry_bytes, string_array_bytes, total_length};
 use crate::kafka_wire::messages::consumer_group_describe::{
@@ -24,17 +25,7 @@ impl ConsumerGroup {
     /// Returns Kafka's name for the group's state, which admin clients display and filter by.
     pub(crate) fn state_name(&self) -> &'static str {
         let state = &self.state;
-        let assignment_epoch = self.state.assignment.epoch;
-        let mut members = state.members.values();
-        if state.members.is_empty() {
-            "Empty"
-        } else if state.group.epoch > assignment_epoch {
-            "Assigning"
-        } else if members.all(|member| member.current.is_reconciled_to(assignment_epoch)) {
-            "Stable"
-        } else {
-            "Reconciling"
-        }
+        assignment_state(state.group, state.assignment, state.members.values().map(|member| &member.current))
     }
 
     /// Describes the group and its members, or returns an error if the description does not fit in `budget`.

@@ -3,19 +3,18 @@
 use std::sync::Weak;
 
 use super::change::Change;
-use super::member::{ConsumerMember, MemberState, RECORDS_PER_MEMBER};
-use super::sessions::MemberSessions;
+use super::member::ConsumerMember;
 use super::state::GroupState;
 use crate::base::clock::WallMillis;
-use crate::base::ids::{Offset, PartitionIndex, TopicId};
+use crate::base::ids::Offset;
 use crate::base::ledger::LimitExceeded;
 use crate::base::time::Millis;
 use crate::config::{GroupKeyName, key};
 use crate::coordinator::AppendError;
-use crate::coordinator::group::assignor::TopicIdPartition;
-use crate::coordinator::group::events::{Cause, Reason, Rebalance};
+use crate::coordinator::group::events::{Cause, Reason};
+use crate::coordinator::group::offsets::{CommitPermission, MEMBER_EPOCH_VERSION};
+use crate::coordinator::group::reconcile::{MemberSessions, MemberState, RebalanceTracker};
 use crate::coordinator::group::{Env, TopicFilter, records};
-use crate::coordinator::steps::Budget;
 use crate::coordinator::totals::Amounts;
 use crate::kafka_wire::internal_topics::consumer_offsets::OffsetsRecord;
 use crate::kafka_wire::{ErrorCode, Text};
@@ -45,8 +44,7 @@ pub struct ConsumerGroup {
     pub(super) target_rejection: Option<(Box<LimitExceeded>, Millis)>,
     /// Why the last refresh left out topics that match a pattern, if it did.
     pub(super) pattern_rejection: Option<Box<PatternRejection>>,
-    /// The rebalance in progress, which is tracked only for events and diagnosis.
-    pub(super) current_rebalance: Option<Box<Rebalance>>,
+    pub(super) rebalance: RebalanceTracker,
 }
 
 /// Why new topics that match a pattern were left out.
@@ -70,7 +68,7 @@ impl ConsumerGroup {
             update_error: None,
             target_rejection: None,
             pattern_rejection: None,
-            current_rebalance: None,
+            rebalance: RebalanceTracker::default(),
         }
     }
 
@@ -85,14 +83,10 @@ impl ConsumerGroup {
         self.state.reindex();
         let mut sessions = MemberSessions::default();
         for (id, member) in &self.state.members {
-            sessions.renew(id, None, env.now.plus(self.session_timeout_ms(env, member)));
-            // The offset of the member's own latest record is unknown, so use the group's.
-            if let Some(offset) = self.written_at {
-                sessions.record_write(id, offset);
-            }
-            if member.current.state == MemberState::UnrevokedPartitions {
-                sessions.set_deadline(id, Some(env.now.plus(member.info.rebalance_timeout_ms())));
-            }
+            let expires_at = env.now.plus(self.session_timeout_ms(env, member));
+            let must_revoke = member.current.state == MemberState::UnrevokedPartitions;
+            let deadline = must_revoke.then(|| env.now.plus(member.info.rebalance_timeout_ms()));
+            sessions.resume(id, expires_at, deadline, self.written_at);
         }
         self.sessions = sessions;
         if !self.has_converged() {
@@ -110,14 +104,7 @@ impl ConsumerGroup {
     /// # Errors
     /// Fails if the removal cannot be written to the log. The caller must retry later.
     pub fn tick(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
-        // The members that do not fit in the budget stay due, so the next call removes them.
-        let mut budget = Budget::for_request();
-        let mut expired = self.sessions.expired(env.now);
-        expired.retain(|id| {
-            let fits = !budget.is_spent();
-            budget.spend(RECORDS_PER_MEMBER, self.id.as_bytes().len() + id.as_bytes().len());
-            fits
-        });
+        let expired = self.sessions.expired(env.now, &self.id);
         if !expired.is_empty() {
             self.remove_members(env, &expired, |group, id, member| {
                 Cause::new(group.expiry_reason(id, member), member.info.label(id), None)
@@ -235,10 +222,12 @@ impl ConsumerGroup {
         if !in_transaction && member.info.classic.is_none() && version < MEMBER_EPOCH_VERSION {
             return Err(ErrorCode::UnsupportedVersion);
         }
-        match epoch.cmp(&member.current.epoch) {
+        let current = &member.current;
+        let error = stale_epoch(member);
+        match epoch.cmp(&current.epoch) {
             std::cmp::Ordering::Equal => Ok(CommitPermission::All),
-            std::cmp::Ordering::Less => Ok(CommitPermission::OwnedSince(member, epoch)),
-            std::cmp::Ordering::Greater => Err(stale_epoch(member)),
+            std::cmp::Ordering::Less => Ok(CommitPermission::OwnedSince { current, epoch, error }),
+            std::cmp::Ordering::Greater => Err(error),
         }
     }
 
@@ -256,28 +245,6 @@ const HEARTBEATS_PER_SECOND: u64 = 250;
 const MIN_HEARTBEAT_INTERVAL_MS: u64 = 200;
 /// The longest automatic heartbeat interval, equal to Kafka's default.
 const MAX_HEARTBEAT_INTERVAL_MS: u64 = 5_000;
-
-/// The first OffsetCommit version that supports member epochs and `STALE_MEMBER_EPOCH`.
-const MEMBER_EPOCH_VERSION: i16 = 9;
-
-/// The partitions for which a client may commit offsets.
-#[derive(Clone, Copy)]
-pub(crate) enum CommitPermission<'a> {
-    All,
-    /// The member sent an outdated epoch, so it may commit only for partitions that it has owned since that epoch. This
-    /// lets a commit succeed if the member epoch advanced while the request was in flight.
-    OwnedSince(&'a ConsumerMember, i32),
-}
-
-impl CommitPermission<'_> {
-    pub fn check(self, topic: TopicId, partition: PartitionIndex) -> Result<(), ErrorCode> {
-        let Self::OwnedSince(member, epoch) = self else { return Ok(()) };
-        let partition = TopicIdPartition { topic, partition };
-        let current = &member.current;
-        let assigned_at = current.assigned.get(&partition).or_else(|| current.revoking.get(&partition));
-        if assigned_at.is_some_and(|assigned_at| *assigned_at <= epoch) { Ok(()) } else { Err(stale_epoch(member)) }
-    }
-}
 
 /// Returns the error code for a wrong member epoch. A classic member gets `ILLEGAL_GENERATION`.
 fn stale_epoch(member: &ConsumerMember) -> ErrorCode {

@@ -2,7 +2,6 @@
 //!
 //! A heartbeat never waits for other members.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::ConsumerGroup;
@@ -10,8 +9,8 @@ use super::change::Change;
 use super::codec::{group_by_topic, to_partitions};
 use super::member::{CurrentAssignment, MemberInfo, STATIC_LEAVE_EPOCH, Subscription};
 use super::membership::OwnedPartitions;
-use super::validation::{GroupError, JOIN_EPOCH, LEAVE_EPOCH};
-use crate::coordinator::group::assignor::TopicIdPartition;
+use super::validation::{JOIN_EPOCH, LEAVE_EPOCH};
+use crate::coordinator::group::error::GroupError;
 use crate::coordinator::group::events::{Cause, GroupEventKind, Reason};
 use crate::coordinator::group::{ClientInfo, Env};
 use crate::coordinator::{AppendError, Reply};
@@ -51,8 +50,9 @@ impl ConsumerGroup {
         } else {
             self.check_member(&request.member_id, instance_id)?
         };
+        let owned = owned_partitions(request);
         if !is_join {
-            check_epoch(&self.state.members[&id].current, request)?;
+            self.state.members[&id].current.check_epoch("consumer", request.member_epoch, owned.as_ref())?;
         }
         let known = self.stored_info(&id, instance_id);
         let old_subscription = Arc::clone(&known.subscription);
@@ -68,7 +68,6 @@ impl ConsumerGroup {
             _ => {} // after any other error, the member continues with the existing target assignment
         }
         self.check_not_starved(&id)?;
-        let owned = owned_partitions(request);
         let assignment_changed = match self.reconcile(env, &id, &owned, resubscribed) {
             // A failed write changed nothing, so the next heartbeat can retry. If the request listed owned partitions,
             // the error must be returned, because the client resends them only after a failure.
@@ -140,26 +139,6 @@ impl From<GroupError> for ConsumerGroupHeartbeatResponse {
     fn from(error: GroupError) -> Self {
         Self { error_code: error.code, error_message: Some(error.message.into()), ..Self::default() }
     }
-}
-
-/// Checks the request's member epoch. A response may have been lost, so the previous epoch is also accepted if every
-/// partition that the member reports as owned is still assigned to that member.
-fn check_epoch(current: &CurrentAssignment, request: &Heartbeat) -> Result<(), GroupError> {
-    let epoch = request.member_epoch;
-    let missed_response = || {
-        let all_assigned = |owned: BTreeSet<TopicIdPartition>| owned.iter().all(|it| current.assigned.contains_key(it));
-        epoch == current.previous_epoch && owned_partitions(request).is_some_and(all_assigned)
-    };
-    if epoch == current.epoch || epoch < current.epoch && missed_response() {
-        return Ok(());
-    }
-    let relation = if epoch > current.epoch { "greater" } else { "smaller" };
-    let message = format!(
-        "The consumer group member has a {relation} member epoch ({epoch}) than the one known by the group coordinator \
-         ({}). The member must abandon all its partitions and rejoin.",
-        current.epoch
-    );
-    Err(GroupError::new(ErrorCode::FencedMemberEpoch, message))
 }
 
 /// Merges a heartbeat into the member's metadata. Fields that the request omits keep their values.

@@ -1,7 +1,7 @@
 //! A consumer group member: its metadata, its target assignment and its current assignment.
 
 use std::cmp::Ordering;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aws_lc_rs::digest::{self, SHA256, SHA256_OUTPUT_LEN};
@@ -11,11 +11,12 @@ use crate::base::ledger::Owner;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::events::MemberLabel;
 use crate::coordinator::group::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES};
+use crate::coordinator::group::reconcile::{self, RECORDS_PER_MEMBER};
 use crate::coordinator::totals::RECORD_OVERHEAD_BYTES;
 use crate::kafka_wire::Text;
 
-/// A member has one record for each field of [`ConsumerMember`]. Each repeats the ids of the group and of the member.
-pub(super) const RECORDS_PER_MEMBER: usize = 3;
+/// A member's epoch and partitions as it converges on its target assignment.
+pub type CurrentAssignment = reconcile::CurrentAssignment<TopicIdPartition>;
 
 /// The epoch of a static member that has left and may return.
 pub(crate) const STATIC_LEAVE_EPOCH: i32 = -2;
@@ -163,62 +164,6 @@ pub struct ClassicMetadata {
     pub session_timeout_ms: i32,
     /// The client-side assignors in order of preference, each with its encoded subscription.
     pub protocols: Vec<(Text, Bytes)>,
-}
-
-/// A member's epoch and partitions as it converges on its target assignment.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct CurrentAssignment {
-    pub epoch: i32,
-    /// The previous member epoch, which the member keeps sending if it missed the response that carried `epoch`.
-    pub previous_epoch: i32,
-    pub state: MemberState,
-    /// The assigned partitions, each with the epoch in which it was assigned. Offset commits for a partition are
-    /// accepted from that epoch onwards.
-    pub assigned: BTreeMap<TopicIdPartition, i32>,
-    pub revoking: BTreeMap<TopicIdPartition, i32>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub enum MemberState {
-    #[default]
-    Stable,
-    /// The member must revoke partitions before it is assigned new ones.
-    UnrevokedPartitions,
-    /// The member is waiting for partitions that other members have not revoked yet.
-    UnreleasedPartitions,
-    /// An unrecognized state, written by a newer version.
-    Unknown,
-}
-
-impl MemberState {
-    pub(crate) fn from_code(code: i8) -> Self {
-        match code {
-            0 => Self::Stable,
-            1 => Self::UnrevokedPartitions,
-            2 => Self::UnreleasedPartitions,
-            _ => Self::Unknown,
-        }
-    }
-
-    pub fn code(self) -> i8 {
-        match self {
-            Self::Stable => 0,
-            Self::UnrevokedPartitions => 1,
-            Self::UnreleasedPartitions => 2,
-            Self::Unknown => 127,
-        }
-    }
-}
-
-impl CurrentAssignment {
-    pub(crate) fn is_reconciled_to(&self, assignment_epoch: i32) -> bool {
-        self.state == MemberState::Stable && self.epoch == assignment_epoch
-    }
-
-    /// Returns the partitions that the member may be consuming, including those pending revocation.
-    pub(crate) fn owned(&self) -> impl Iterator<Item = &TopicIdPartition> {
-        self.assigned.keys().chain(self.revoking.keys())
-    }
 }
 
 #[cfg(test)]

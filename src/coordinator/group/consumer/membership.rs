@@ -7,15 +7,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::ConsumerGroup;
-use super::change::{AssignmentEpoch, Change};
-use super::member::{ConsumerMember, CurrentAssignment, MemberInfo, MemberState, Subscription};
-use super::reconcile::AssignmentBuilder;
+use super::change::Change;
+use super::member::{ConsumerMember, CurrentAssignment, MemberInfo, Subscription};
 use super::state::Footprint;
-use super::validation::GroupError;
+use crate::base::mutants::Mutant;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::Env;
 use crate::coordinator::group::assignor::TopicIdPartition;
+use crate::coordinator::group::error::GroupError;
 use crate::coordinator::group::events::{Cause, GroupEvent, GroupEventKind, Reason};
+use crate::coordinator::group::reconcile::{AssignmentBuilder, AssignmentEpoch, MemberState};
 use crate::coordinator::log::write_in_chunks;
 use crate::coordinator::steps::max_group_entries;
 use crate::kafka_wire::{ErrorCode, Text};
@@ -193,10 +194,14 @@ impl ConsumerGroup {
             target: &member.target,
             target_epoch: self.state.assignment.epoch,
             owned: owned.as_ref(),
-            is_subscribed: &|topic| {
-                topics.get(topic).is_some_and(|topic| self.is_subscribed(&member.info.subscription, &topic.name))
+            is_subscribed: &|partition: &TopicIdPartition| {
+                let topic = topics.get(partition.topic);
+                topic.is_some_and(|topic| self.is_subscribed(&member.info.subscription, &topic.name))
             },
-            is_free: &|partition| self.state.index.owner(partition).is_none_or(|holder| holder == id),
+            is_free: &|partition: &TopicIdPartition| {
+                let is_free = self.state.index.owner(partition).is_none_or(|holder| holder == id);
+                is_free || Mutant::OwnerNotAwaited.is_enabled()
+            },
         };
         builder.build(resubscribed)
     }
@@ -205,7 +210,7 @@ impl ConsumerGroup {
     pub(super) fn renew_session(&mut self, env: &Env<'_>, id: &Text) {
         if let Some(member) = self.state.members.get(id) {
             let deadline = env.now.plus(self.session_timeout_ms(env, member));
-            self.sessions.renew(id, Some(env.now), deadline);
+            self.sessions.renew(id, env.now, deadline);
         }
     }
 

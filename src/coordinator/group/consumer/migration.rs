@@ -5,14 +5,15 @@ use std::sync::Arc;
 
 use super::ConsumerGroup;
 use super::access::TopicAccess;
-use super::change::{AssignmentEpoch, Change, GroupEpoch};
+use super::change::Change;
 use super::classic::{encode_assignment, resolve_partitions};
-use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, MemberState, Subscription};
+use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, Subscription};
 use super::topics::MAX_SUBSCRIBED_TOPICS;
 use crate::base::error::HintedError;
 use crate::base::ledger::Owner;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::classic::{ClassicGroup, ClassicMember, GROUP_DECODING_BUDGET_BYTES};
+use crate::coordinator::group::reconcile::{AssignmentEpoch, GroupEpoch, MemberState};
 use crate::coordinator::group::records::{
     GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetsRecord, has_owners,
 };

@@ -3,7 +3,7 @@
 //! ```text
 //!   members, subscriptions or topics change ──► bump the group epoch
 //!   group epoch > assignment epoch          ──► compute the target assignment   (`target`, `assignor`)
-//!   assignment epoch > member epoch         ──► reconcile the member            (`reconcile`)
+//!   assignment epoch > member epoch         ──► reconcile the member            (`group/reconcile`)
 //! ```
 //!
 //! Heartbeats drive all three steps, so a group without members does no work.
@@ -17,7 +17,6 @@ mod member;
 mod state;
 
 mod group;
-mod sessions;
 
 mod classic;
 mod describe;
@@ -26,7 +25,6 @@ mod heartbeat;
 mod membership;
 mod memory;
 mod migration;
-mod reconcile;
 mod scan;
 mod target;
 mod topics;
@@ -37,8 +35,6 @@ mod tests;
 
 pub use change::Change;
 pub use group::ConsumerGroup;
-pub(crate) use group::{CommitPermission, default_heartbeat_interval_ms};
+pub(crate) use group::default_heartbeat_interval_ms;
 pub(crate) use scan::PatternScan;
-pub(crate) use topics::hash_topics;
-pub use validation::GroupError;
 pub(crate) use validation::{JOIN_EPOCH, LEAVE_EPOCH, check_heartbeat};

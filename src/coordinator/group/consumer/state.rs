@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::change::{AssignmentEpoch, Change, GroupEpoch, ResolvedRegex};
-use super::member::{ConsumerMember, CurrentAssignment, MemberInfo, RECORDS_PER_MEMBER, Subscription};
+use super::change::{Change, ResolvedRegex};
+use super::member::{ConsumerMember, CurrentAssignment, MemberInfo, Subscription};
 use crate::base::ledger::Owner;
 use crate::coordinator::group::assignor::TopicIdPartition;
+use crate::coordinator::group::reconcile::{AssignmentEpoch, GroupEpoch, RECORDS_PER_MEMBER};
 use crate::coordinator::totals::Amounts;
 use crate::kafka_wire::Text;
 

@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ConsumerGroup;
-use super::change::{AssignmentEpoch, Change, GroupEpoch};
+use super::change::Change;
 use super::member::{ConsumerMember, Subscription};
 use crate::base::ids::TopicId;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::assignor::{Assignor, GroupSpec, MemberSpec, TopicIdPartition};
+use crate::coordinator::group::reconcile::{AssignmentEpoch, GroupEpoch};
 use crate::coordinator::group::records::RETRY_BACKOFF_MS;
 use crate::coordinator::group::{Env, PatternMatches};
 use crate::coordinator::log::write_in_chunks;
@@ -103,9 +104,9 @@ impl ConsumerGroup {
     /// assignments wait until all regex subscriptions are resolved to topics. In a group with several members, they
     /// also wait for the assignment interval, because members often join in bursts.
     fn is_assignment_due(&self, env: &Env<'_>) -> bool {
-        let last = self.state.assignment.timestamp;
-        let interval_elapsed = || env.wall.abs_diff(last).as_millis() as u64 >= self.assignment_interval_ms(env);
-        last.0 == 0 || (self.state.members.len() == 1 || interval_elapsed()) && !self.has_unresolved_pattern()
+        let last = self.state.assignment;
+        let interval_elapsed = || last.is_older_than(env.wall, self.assignment_interval_ms(env));
+        last.timestamp.0 == 0 || (self.state.members.len() == 1 || interval_elapsed()) && !self.has_unresolved_pattern()
     }
 
     /// Returns the assignor that most members request, or the default if none requests one.

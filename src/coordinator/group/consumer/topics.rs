@@ -8,13 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::ConsumerGroup;
-use super::change::{Change, GroupEpoch, ResolvedRegex};
+use super::change::{Change, ResolvedRegex};
 use super::group::PatternRejection;
 use super::member::{MemberInfo, Subscription};
-use super::validation::GroupError;
 use crate::base::ids::TopicId;
 use crate::coordinator::AppendError;
+use crate::coordinator::group::error::GroupError;
 use crate::coordinator::group::events::Reason;
+use crate::coordinator::group::reconcile::{GroupEpoch, hash_topics};
 use crate::coordinator::group::{ClientInfo, Env, PatternMatches, TopicFilter};
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
@@ -290,14 +291,4 @@ pub(super) fn topic_limit_message() -> String {
         "The different subscriptions of a group can name or match at most {MAX_SUBSCRIBED_TOPICS} topics in total. \
          Subscribe to fewer topics, or give more members the same subscription."
     )
-}
-
-/// Hashes topic ids and partition counts (64-bit FNV-1a) to detect created, deleted, expanded or recreated topics.
-/// Kafka uses a different hash. Loading a group that Kafka wrote therefore causes one harmless group epoch bump.
-pub(crate) fn hash_topics<'a>(names: impl IntoIterator<Item = &'a Text>, image: &Image) -> i64 {
-    let topics = names.into_iter().filter_map(|name| image.topics().named(name));
-    let bytes = topics.flat_map(|topic| topic.id.0.0.into_iter().chain((topic.partition_count() as u32).to_be_bytes()));
-    let hash =
-        bytes.fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3));
-    hash as i64
 }

@@ -1,15 +1,11 @@
-//! Defines [`GroupError`], and the checks of a ConsumerGroupHeartbeat request that do not depend on the group.
+//! The checks of a ConsumerGroupHeartbeat request that do not depend on the group.
 
 use super::member::STATIC_LEAVE_EPOCH;
-use crate::base::quote::shorten;
-use crate::coordinator::AppendError;
+use crate::coordinator::group::error::GroupError;
 use crate::coordinator::group::{ConsumerSettings, PatternMatches};
 use crate::coordinator::pattern::compile;
 use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use crate::kafka_wire::{ErrorCode, Text};
-
-/// Maximum length of an error's message, which may repeat the ids and names in a request.
-const MAX_GROUP_ERROR_BYTES: usize = 2 * 1024;
 
 /// The first ConsumerGroupHeartbeat version in which clients generate their own member ids.
 const CLIENT_MEMBER_ID_VERSION: i16 = 1;
@@ -87,36 +83,4 @@ fn check_pattern(pattern: Option<&Text>, matches: Option<&PatternMatches>) -> Re
 
 fn invalid(message: impl Into<String>) -> GroupError {
     GroupError::new(ErrorCode::InvalidRequest, message)
-}
-
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct GroupError {
-    pub code: ErrorCode,
-    pub message: String,
-}
-
-impl GroupError {
-    pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        let message: String = message.into();
-        Self { code, message: shorten(&message, MAX_GROUP_ERROR_BYTES).into_owned() }
-    }
-
-    /// Creates the error for a group that has reached its maximum size.
-    pub(crate) fn max_size_reached(max_size: usize) -> Self {
-        let message = format!("The consumer group has reached its maximum capacity of {max_size} members.");
-        Self::new(ErrorCode::GroupMaxSizeReached, message)
-    }
-}
-
-impl From<GroupError> for ErrorCode {
-    fn from(error: GroupError) -> Self {
-        error.code
-    }
-}
-
-impl From<AppendError> for GroupError {
-    fn from(error: AppendError) -> Self {
-        let code = error.code();
-        Self::new(code, code.message())
-    }
 }

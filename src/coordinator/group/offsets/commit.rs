@@ -3,12 +3,12 @@
 use std::cell::Cell;
 
 use super::origin::Holders;
+use super::permission::CommitPermission;
 use super::{offset_bytes, pending_bytes};
 use crate::base::ids::{LeaderEpoch, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::coordinator::Reply;
-use crate::coordinator::group::consumer::CommitPermission;
 use crate::coordinator::group::env::Env;
 use crate::coordinator::group::kind::GroupKind;
 use crate::coordinator::group::records::{OffsetCommitKey, OffsetCommitValue, OffsetsRecord, commit_error};
@@ -220,7 +220,7 @@ impl CommitContext<'_> {
         let topic = topic?;
         let index = PartitionIndex(position.partition);
         topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-        self.permission?.check(topic.id, index)?;
+        self.permission?.check(topic, index)?;
 
         // The error is not retriable, because only the operator can end the hold.
         if self.holders.hold(env.image, topic.id) {

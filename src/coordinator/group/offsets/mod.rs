@@ -14,6 +14,7 @@ mod fetch;
 mod holds;
 mod keys;
 mod origin;
+mod permission;
 mod restore;
 mod transaction;
 
@@ -32,6 +33,7 @@ pub(crate) use copy::{CopyOutcome, CopyRequest, CopyResponse, GroupCopy, OffsetC
 pub(super) use deleted_topics::DeletedTopics;
 pub(super) use origin::GroupFilters;
 use origin::OffsetOrigin;
+pub(super) use permission::{CommitPermission, MEMBER_EPOCH_VERSION};
 
 /// The estimated fixed memory cost of one offset, excluding its strings. It may be the only one of its topic, and then
 /// has an entry in `KeyNames` to itself.

@@ -4,11 +4,11 @@ use std::cell::Cell;
 use std::collections::btree_map::Entry;
 
 use super::commit::{CommitContext, PartitionOffset};
+use super::permission::CommitPermission;
 use super::{CommittedOffset, GroupOffsets, TopicPartition, hold_pending, offset_bytes, release_pending};
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
-use crate::coordinator::group::consumer::CommitPermission;
 use crate::coordinator::group::env::Env;
 use crate::coordinator::group::kind::{Group, GroupKind};
 use crate::coordinator::group::records::{self, OffsetCommitValue, OffsetsRecord, commit_error};

@@ -1,7 +1,7 @@
 //! Tests a consumer group whose log writes fail or exceed the batch size limit.
 
 use super::*;
-use crate::coordinator::group::consumer::change::GroupEpoch;
+use crate::coordinator::group::reconcile::GroupEpoch;
 
 const LONG_ID_LEN: usize = 20_000;
 

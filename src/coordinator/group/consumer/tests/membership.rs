@@ -218,7 +218,7 @@ fn commits_with_an_old_epoch_require_partition_ownership() {
     settle(&mut world, &mut consumers);
     let check = |member: &str, epoch, partition| {
         let permission = world.group.check_commit(10, false, &member.into(), epoch)?;
-        permission.check(topic_id("crows"), PartitionIndex(partition))
+        permission.check(world.image.topics().named("crows").unwrap(), PartitionIndex(partition))
     };
     assert_eq!(check("ada", 2, 0), Ok(()));
     assert_eq!(check("ada", 1, 0), Ok(()), "ada has owned partition 0 since epoch 1");

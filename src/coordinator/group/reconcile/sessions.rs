@@ -1,4 +1,4 @@
-//! Tracks the session and rebalance deadlines of consumer group members. Missing a deadline removes the member.
+//! Tracks the session and rebalance deadlines of members. Missing a deadline removes the member.
 //!
 //! This state is kept only in memory, and the members' next heartbeats restore it.
 
@@ -6,7 +6,14 @@ use std::collections::BTreeMap;
 
 use crate::base::ids::Offset;
 use crate::base::time::Millis;
+use crate::coordinator::group::diagnosis::{AwaitedAction, MemberStatus};
+use crate::coordinator::group::events::MemberLabel;
+use crate::coordinator::steps::Budget;
 use crate::kafka_wire::Text;
+
+/// A member has a record for its metadata, its target and its current assignment. Each repeats the ids of the group and
+/// of the member.
+pub(crate) const RECORDS_PER_MEMBER: usize = 3;
 
 #[derive(Default)]
 pub(crate) struct MemberSessions {
@@ -36,9 +43,17 @@ impl MemberSessions {
         self.members.get(id).copied().unwrap_or_default()
     }
 
-    /// Extends the member's session until `expires_at`. `last_heard` is `None` if no request caused the renewal.
-    pub fn renew(&mut self, id: &Text, last_heard: Option<Millis>, expires_at: Millis) {
-        self.update(id, |session| (session.last_heard, session.expires_at) = (last_heard, Some(expires_at)));
+    /// Extends the member's session until `expires_at`, because of a request at `now`.
+    pub fn renew(&mut self, id: &Text, now: Millis, expires_at: Millis) {
+        self.update(id, |session| (session.last_heard, session.expires_at) = (Some(now), Some(expires_at)));
+    }
+
+    /// Starts the session of a member that was loaded from the log. The offset of that member's own latest record is
+    /// unknown, so `written_at` is the group's.
+    pub fn resume(&mut self, id: &Text, expires_at: Millis, deadline: Option<Millis>, written_at: Option<Offset>) {
+        let resumed =
+            MemberSession { expires_at: Some(expires_at), last_heard: None, rebalance_deadline: deadline, written_at };
+        self.update(id, |session| *session = resumed);
     }
 
     pub fn set_deadline(&mut self, id: &Text, deadline: Option<Millis>) {
@@ -65,13 +80,23 @@ impl MemberSessions {
         }
     }
 
-    /// Returns the members that have missed a deadline. This does not remove them; use `remove` for that.
-    pub fn expired(&self, now: Millis) -> Vec<Text> {
+    /// Returns the members that have missed a deadline. This does not remove them; use `remove` for that. The members
+    /// whose removal from `group` does not fit in one call stay due, so the next call returns them.
+    pub fn expired(&self, now: Millis, group: &Text) -> Vec<Text> {
         if self.earliest.is_none_or(|earliest| now < earliest) {
             return Vec::new();
         }
         let missed = self.members.iter().filter(|(_, session)| session.deadline().is_some_and(|it| it <= now));
-        missed.map(|(id, _)| id.clone()).collect()
+        let mut budget = Budget::for_request();
+        let mut expired = Vec::new();
+        for (id, _) in missed {
+            if budget.is_spent() {
+                break;
+            }
+            budget.spend(RECORDS_PER_MEMBER, group.as_bytes().len() + id.as_bytes().len());
+            expired.push(id.clone());
+        }
+        expired
     }
 
     /// Recomputes the earliest deadline of any member. Heartbeats may have made the cached value out of date.
@@ -89,5 +114,15 @@ impl MemberSessions {
 impl MemberSession {
     pub fn deadline(&self) -> Option<Millis> {
         [self.expires_at, self.rebalance_deadline].into_iter().flatten().min()
+    }
+
+    pub fn status(&self, label: MemberLabel, action: Option<AwaitedAction>) -> MemberStatus {
+        MemberStatus {
+            label,
+            action,
+            last_heard: self.last_heard,
+            session_deadline: self.expires_at,
+            action_deadline: self.rebalance_deadline,
+        }
     }
 }

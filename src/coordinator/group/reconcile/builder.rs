@@ -1,5 +1,5 @@
 //! Reconciles a member's current assignment with its target (Kafka's `CurrentAssignmentBuilder`). The member first
-//! revokes partitions, then receives those that other members have released.
+//! revokes items, then receives those that other members have released.
 //!
 //! ```text
 //!                 ┌──────── must revoke ───────────► UnrevokedPartitions
@@ -9,30 +9,27 @@
 //!                                                       └─────── no ───► UnreleasedPartitions, until they are
 //! ```
 //!
-//! A partition becomes free only when its owner confirms the revocation or is removed from the group, so it never has
+//! An item becomes free only when its owner confirms the revocation or is removed from the group, so it never has
 //! two owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::member::{CurrentAssignment, MemberState};
-use crate::base::ids::TopicId;
-use crate::base::mutants::Mutant;
-use crate::coordinator::group::assignor::TopicIdPartition;
+use super::current::{CurrentAssignment, MemberState};
 
 /// The inputs for computing a member's next assignment.
-pub(crate) struct AssignmentBuilder<'a> {
-    pub current: &'a CurrentAssignment,
-    pub target: &'a BTreeSet<TopicIdPartition>,
+pub(crate) struct AssignmentBuilder<'a, T> {
+    pub current: &'a CurrentAssignment<T>,
+    pub target: &'a BTreeSet<T>,
     pub target_epoch: i32,
-    /// The partitions that the member reports as owned, or `None` if the request omits them.
-    pub owned: Option<&'a BTreeSet<TopicIdPartition>>,
-    pub is_subscribed: &'a dyn Fn(TopicId) -> bool,
-    pub is_free: &'a dyn Fn(&TopicIdPartition) -> bool,
+    /// The items that the member reports as owned, or `None` if the request omits them.
+    pub owned: Option<&'a BTreeSet<T>>,
+    pub is_subscribed: &'a dyn Fn(&T) -> bool,
+    pub is_free: &'a dyn Fn(&T) -> bool,
 }
 
-impl AssignmentBuilder<'_> {
+impl<T: Clone + Ord> AssignmentBuilder<'_, T> {
     /// Computes the next assignment. Returns `None` if the member's state is unknown and it must rejoin.
-    pub fn build(&self, subscription_changed: bool) -> Option<CurrentAssignment> {
+    pub fn build(&self, subscription_changed: bool) -> Option<CurrentAssignment<T>> {
         let current = self.current;
         Some(match current.state {
             MemberState::Stable if current.epoch != self.target_epoch => self.move_to_target(),
@@ -45,19 +42,18 @@ impl AssignmentBuilder<'_> {
         })
     }
 
-    fn move_to_target(&self) -> CurrentAssignment {
-        let is_subscribed = |partition: &TopicIdPartition| (self.is_subscribed)(partition.topic);
-        let target: BTreeSet<&TopicIdPartition> = self.target.iter().filter(|it| is_subscribed(it)).collect();
-        let (mut assigned, revoking) = split(&self.current.assigned, |partition| target.contains(partition));
+    fn move_to_target(&self) -> CurrentAssignment<T> {
+        let target: BTreeSet<&T> = self.target.iter().filter(|item| (self.is_subscribed)(item)).collect();
+        let (mut assigned, revoking) = split(&self.current.assigned, |item| target.contains(item));
         if self.owns_any(&revoking) {
             return self.transition(MemberState::UnrevokedPartitions, self.current.epoch, assigned, revoking);
         }
         let mut state = MemberState::Stable;
-        for partition in target {
-            if assigned.contains_key(partition) {
+        for item in target {
+            if assigned.contains_key(item) {
                 continue;
-            } else if (self.is_free)(partition) || Mutant::OwnerNotAwaited.is_enabled() {
-                assigned.insert(*partition, self.target_epoch);
+            } else if (self.is_free)(item) {
+                assigned.insert(item.clone(), self.target_epoch);
             } else {
                 state = MemberState::UnreleasedPartitions;
             }
@@ -65,11 +61,11 @@ impl AssignmentBuilder<'_> {
         self.transition(state, self.target_epoch, assigned, BTreeMap::new())
     }
 
-    /// Revokes the member's partitions of topics that it no longer subscribes to. This does not wait for a new target
+    /// Revokes the member's items that it no longer subscribes to. This does not wait for a new target
     /// assignment, so that the client is never assigned a topic that it has just unsubscribed from.
-    fn revoke_unsubscribed(&self) -> CurrentAssignment {
+    fn revoke_unsubscribed(&self) -> CurrentAssignment<T> {
         let current = self.current;
-        let (assigned, unsubscribed) = split(&current.assigned, |partition| (self.is_subscribed)(partition.topic));
+        let (assigned, unsubscribed) = split(&current.assigned, self.is_subscribed);
         if unsubscribed.is_empty() {
             return current.clone();
         }
@@ -82,11 +78,11 @@ impl AssignmentBuilder<'_> {
         }
     }
 
-    /// Returns whether the member still owns any of `partitions`. If it reported nothing, it is assumed to own them.
-    fn owns_any(&self, partitions: &BTreeMap<TopicIdPartition, i32>) -> bool {
+    /// Returns whether the member still owns any of `items`. If it reported nothing, it is assumed to own them.
+    fn owns_any(&self, items: &BTreeMap<T, i32>) -> bool {
         match self.owned {
-            Some(owned) => partitions.keys().any(|partition| owned.contains(partition)),
-            None => !partitions.is_empty(),
+            Some(owned) => items.keys().any(|item| owned.contains(item)),
+            None => !items.is_empty(),
         }
     }
 
@@ -94,9 +90,9 @@ impl AssignmentBuilder<'_> {
         &self,
         state: MemberState,
         epoch: i32,
-        assigned: BTreeMap<TopicIdPartition, i32>,
-        revoking: BTreeMap<TopicIdPartition, i32>,
-    ) -> CurrentAssignment {
+        assigned: BTreeMap<T, i32>,
+        revoking: BTreeMap<T, i32>,
+    ) -> CurrentAssignment<T> {
         // Keep `previous_epoch` until the epoch changes again, because the member may not know the current one yet.
         let same_epoch = epoch == self.current.epoch;
         let previous_epoch = if same_epoch { self.current.previous_epoch } else { self.current.epoch };
@@ -104,8 +100,6 @@ impl AssignmentBuilder<'_> {
     }
 }
 
-type PartitionEpochs = BTreeMap<TopicIdPartition, i32>;
-
-fn split(partitions: &PartitionEpochs, keep: impl Fn(&TopicIdPartition) -> bool) -> (PartitionEpochs, PartitionEpochs) {
-    partitions.iter().partition(|(partition, _)| keep(partition))
+fn split<T: Clone + Ord>(items: &BTreeMap<T, i32>, keep: impl Fn(&T) -> bool) -> (BTreeMap<T, i32>, BTreeMap<T, i32>) {
+    items.iter().map(|(item, epoch)| (item.clone(), *epoch)).partition(|(item, _)| keep(item))
 }
