@@ -68,6 +68,12 @@ pub enum Mutant {
     OldGenerationCommits,
     /// Planted bug: a group member is assigned a partition before the previous owner has released it (KIP-848).
     OwnerNotAwaited,
+    /// Planted bug: a streams member is given a task that another thread of its process holds in another role.
+    TaskSharedInProcess,
+    /// Planted bug: a streams member is given an active task before another process has released it (KIP-1071).
+    ActiveTaskNotAwaited,
+    /// Planted bug: a streams member may commit with an old epoch for a task that it has gained since then.
+    StaleTaskCommitAccepted,
     /// Planted bug: an abandoned transaction never times out.
     TransactionTimeoutIgnored,
     /// Planted bug: a failed write of a transaction marker is not retried.
@@ -179,7 +185,7 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    pub const ALL: [Self; 83] = [
+    pub const ALL: [Self; 86] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -209,6 +215,9 @@ impl Mutant {
         Self::SilentMemberKept,
         Self::OldGenerationCommits,
         Self::OwnerNotAwaited,
+        Self::TaskSharedInProcess,
+        Self::ActiveTaskNotAwaited,
+        Self::StaleTaskCommitAccepted,
         Self::TransactionTimeoutIgnored,
         Self::MarkersTriedOnce,
         Self::MarkersBeforeDecision,

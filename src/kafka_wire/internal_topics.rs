@@ -42,7 +42,7 @@ macro_rules! record_types {
     };
 }
 
-/// The records of `__consumer_offsets`: groups and their offsets. Streams group records are skipped.
+/// The records of `__consumer_offsets`: groups and their offsets.
 pub mod consumer_offsets {
     use crate::kafka_wire::messages::words::{self, *};
 
@@ -203,8 +203,8 @@ mod tests {
 
     #[test]
     fn records_of_other_types_are_skipped() {
-        for share_or_streams_group in [&[0, 12][..], &[0, 17, 0, 1, b'g'], &[0x7f, 0xff]] {
-            let key = Bytes::copy_from_slice(share_or_streams_group);
+        for unknown in [&[0, 12][..], &[0, 18, 0, 1, b'g'], &[0x7f, 0xff]] {
+            let key = Bytes::copy_from_slice(unknown);
             assert_eq!(OffsetsRecord::decode(key, Some(Bytes::from_static(b"\0\0?"))), Ok(None));
         }
     }

@@ -195,6 +195,7 @@ fn with_group_env(log: &mut TestLog, now: u64, step: impl FnOnce(&mut group::Env
         offsets_retention_check_ms: CLEANUP_MS,
         offset_metadata_max_bytes: 4096,
         share: Default::default(),
+        streams: Default::default(),
         consumer: ConsumerSettings {
             session_timeout_ms: 45_000,
             heartbeat_interval_ms: None,

@@ -69,6 +69,7 @@ impl Group {
             GroupKind::Classic(group) => group.member_bytes(),
             GroupKind::Consumer(group) => group.member_bytes(),
             GroupKind::Share(group) => group.member_bytes(),
+            GroupKind::Streams(group) => group.member_bytes(),
         };
         members.with_common_cost(fixed_bytes(id))
     }
@@ -83,6 +84,7 @@ impl Group {
         let mut amounts = self.offsets.bytes().clone().with_common_cost(group_bytes + KEY_NAMES_OVERHEAD_BYTES);
         match (&self.kind, &self.charges.last_joined) {
             (GroupKind::Share(group), _) => amounts.add(&group.owner(), group_bytes),
+            (GroupKind::Streams(group), _) => group.add_stored_bytes(&mut amounts, group_bytes),
             (GroupKind::Consumer(group), _) if !group.is_empty() => {
                 for (owner, bytes) in group.log_excess().iter() {
                     amounts.add(owner, bytes);
@@ -98,6 +100,7 @@ impl Group {
         match &self.kind {
             GroupKind::Consumer(group) => group.assignment_bytes(),
             GroupKind::Share(group) => group.assignment_bytes(),
+            GroupKind::Streams(group) => group.assignment_bytes(),
             GroupKind::Classic(_) => Amounts::default(),
         }
     }

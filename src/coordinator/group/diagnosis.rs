@@ -1,8 +1,9 @@
 //! A snapshot of what a group is waiting for, which `dohle explain group` reports.
 //!
-//! The snapshot names no topics, so it needs no permission other than DESCRIBE on the group.
+//! Apart from `not_ready`, the snapshot names no topics, so it needs no permission other than DESCRIBE on the group.
 
 use super::events::{Cause, MemberLabel};
+use super::streams::StreamsStatus;
 use crate::base::time::Millis;
 
 /// Maximum number of members that `dohle explain group` lists. A large group may be waiting for thousands.
@@ -11,7 +12,7 @@ pub(super) const MAX_EXPLAINED_MEMBERS: usize = 10;
 /// The state of a group's rebalance, as its coordinator has recorded it.
 #[derive(Default, Debug)]
 pub(crate) struct Diagnosis {
-    /// The rebalance protocol: `classic` or `consumer`.
+    /// The rebalance protocol: `classic`, `consumer`, `share` or `streams`.
     pub protocol: &'static str,
     /// Kafka's name for the group's state.
     pub state: &'static str,
@@ -19,7 +20,7 @@ pub(crate) struct Diagnosis {
     pub member_count: usize,
     /// The start and the cause of the rebalance in progress.
     pub rebalance: Option<(Millis, Cause)>,
-    /// The time until which a new classic group waits for more members.
+    /// The time until which a new classic or streams group waits for more members.
     pub initial_delay_until: Option<Millis>,
     /// The time at which a classic group stops waiting for members to rejoin.
     pub join_deadline: Option<Millis>,
@@ -28,6 +29,9 @@ pub(crate) struct Diagnosis {
     pub awaited_count: usize,
     /// The member that has been silent for longest, among those that should be sending heartbeats.
     pub longest_silent: Option<MemberStatus>,
+    /// Why a streams group has no tasks, with Kafka's status detail. The detail names topics, so a caller must check
+    /// that its client may describe them.
+    pub not_ready: Option<(StreamsStatus, String)>,
 }
 
 /// The request that the coordinator expects from one member, with its deadline.

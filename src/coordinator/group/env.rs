@@ -85,6 +85,20 @@ pub struct GroupSettings {
     pub offset_metadata_max_bytes: usize,
     pub consumer: ConsumerSettings,
     pub share: ShareSettings,
+    pub streams: StreamsSettings,
+}
+
+/// Settings of streams groups (KIP-1071). All but `max_size` can be overridden for an individual group.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct StreamsSettings {
+    pub session_timeout_ms: u64,
+    /// The configured heartbeat interval. If `None`, the interval depends on the size of the group.
+    pub heartbeat_interval_ms: Option<u64>,
+    pub assignment_interval_ms: u64,
+    pub initial_rebalance_delay_ms: u64,
+    pub max_size: usize,
+    /// The number of standbys of each task that has state.
+    pub standby_replicas: usize,
 }
 
 /// Settings of share groups (KIP-932). The first two can be overridden for an individual group.

@@ -16,7 +16,7 @@ pub struct GroupEvent {
     pub(crate) group: Text,
     pub(crate) kind: GroupEventKind,
     pub(crate) cause: Cause,
-    /// The generation of a classic group, or the group epoch of a consumer group.
+    /// The generation of a classic group, or the group epoch of any other group.
     pub(crate) generation: i32,
     /// The duration of the rebalance. Set only for [`GroupEventKind::RebalanceCompleted`].
     pub(crate) duration_ms: Option<u64>,
@@ -68,6 +68,7 @@ pub(crate) enum Reason {
     GroupFull,
     GroupTooLarge,
     TopicsChanged,
+    StandbysChanged,
     ProtocolChanged,
     Resumed,
     Assigned,
@@ -164,6 +165,7 @@ impl Reason {
             Self::GroupFull => ("group_full", "rejoined after the group had reached group.max.size"),
             Self::GroupTooLarge => ("group_too_large", "the group had more members than group.max.size allows"),
             Self::TopicsChanged => ("topics_changed", "the subscribed topics changed"),
+            Self::StandbysChanged => ("standbys_changed", "the configured number of standby replicas changed"),
             Self::ProtocolChanged => ("protocol_changed", "the group switched to the other rebalance protocol"),
             Self::Resumed => ("resumed", "the coordinator loaded the group in the middle of a rebalance"),
             Self::Assigned => ("assigned", "the new assignment took effect"),

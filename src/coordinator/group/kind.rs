@@ -1,4 +1,4 @@
-//! Defines [`Group`], which dispatches to the classic, consumer or share group implementation.
+//! Defines [`Group`], which dispatches to the classic, consumer, share or streams group implementation.
 
 use super::classic::ClassicGroup;
 use super::consumer::ConsumerGroup;
@@ -6,13 +6,14 @@ use super::env::Env;
 use super::offsets::{GroupOffsets, TopicsInUse};
 use super::records::{GroupMetadataKey, OffsetsRecord};
 use super::share::ShareGroup;
+use super::streams::StreamsGroup;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::AppendError;
 use crate::coordinator::totals::Charges;
-use crate::kafka_wire::Text;
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// A group of any protocol, with its members and committed offsets.
 pub(crate) struct Group {
@@ -48,6 +49,8 @@ pub(crate) enum GroupKind {
     Consumer(ConsumerGroup),
     /// A group whose members share partitions and acknowledge individual records (KIP-932).
     Share(ShareGroup),
+    /// A group whose coordinator assigns the tasks of a Kafka Streams application (KIP-1071).
+    Streams(StreamsGroup),
 }
 
 impl Group {
@@ -64,6 +67,7 @@ impl Group {
             GroupKind::Classic(group) => group.size(),
             GroupKind::Consumer(group) => group.size(),
             GroupKind::Share(group) => group.size(),
+            GroupKind::Streams(group) => group.size(),
         }
     }
 
@@ -73,6 +77,7 @@ impl Group {
             GroupKind::Classic(group) => group.is_empty(),
             GroupKind::Consumer(group) => group.is_empty(),
             GroupKind::Share(group) => group.size() == 0,
+            GroupKind::Streams(group) => group.is_empty(),
         }
     }
 
@@ -82,6 +87,7 @@ impl Group {
             GroupKind::Classic(group) => group.is_unused(),
             GroupKind::Consumer(group) => group.is_unused(),
             GroupKind::Share(group) => group.written_at().is_none(),
+            GroupKind::Streams(group) => group.written_at().is_none(),
         };
         has_no_members && self.offsets.is_empty()
     }
@@ -92,6 +98,7 @@ impl Group {
             GroupKind::Classic(group) => group.written_at(),
             GroupKind::Consumer(group) => group.written_at(),
             GroupKind::Share(group) => group.written_at(),
+            GroupKind::Streams(group) => group.written_at(),
         }
     }
 
@@ -102,6 +109,7 @@ impl Group {
             GroupKind::Classic(_) => vec![OffsetsRecord::GroupMetadata(GroupMetadataKey { group: id.clone() }, None)],
             GroupKind::Consumer(group) => group.tombstones(),
             GroupKind::Share(group) => vec![group.tombstone()],
+            GroupKind::Streams(group) => group.tombstones(),
         }
     }
 
@@ -109,7 +117,16 @@ impl Group {
     pub fn has_known_subscriptions(&self) -> bool {
         match &self.kind {
             GroupKind::Classic(group) => group.is_empty() || group.has_consumer_protocol(),
-            GroupKind::Consumer(_) | GroupKind::Share(_) => true,
+            GroupKind::Consumer(_) | GroupKind::Share(_) | GroupKind::Streams(_) => true,
+        }
+    }
+
+    /// Validates the sender of an OffsetFetch request. Only members with member epochs identify themselves in it.
+    pub fn check_fetch(&self, member_id: Option<&Text>, epoch: i32) -> Result<(), ErrorCode> {
+        match &self.kind {
+            GroupKind::Consumer(group) => group.check_fetch(member_id, epoch),
+            GroupKind::Streams(group) => group.check_fetch(member_id, epoch),
+            GroupKind::Classic(_) | GroupKind::Share(_) => Ok(()),
         }
     }
 
@@ -118,6 +135,7 @@ impl Group {
             GroupKind::Classic(group) => group.topics_in_use(),
             GroupKind::Consumer(group) => group.topics_in_use(),
             GroupKind::Share(_) => TopicsInUse::All,
+            GroupKind::Streams(group) => group.topics_in_use(),
         }
     }
 
@@ -127,6 +145,7 @@ impl Group {
             GroupKind::Classic(group) => group.retention_start(committed),
             GroupKind::Consumer(group) => Some(group.retention_start(committed)),
             GroupKind::Share(_) => None,
+            GroupKind::Streams(group) => Some(group.retention_start(committed)),
         }
     }
 
@@ -135,6 +154,7 @@ impl Group {
             GroupKind::Classic(group) => group.next_deadline(),
             GroupKind::Consumer(group) => group.next_deadline(),
             GroupKind::Share(group) => group.next_deadline(),
+            GroupKind::Streams(group) => group.next_deadline(),
         }
     }
 
@@ -143,6 +163,7 @@ impl Group {
             GroupKind::Classic(group) => group.tick(env),
             GroupKind::Consumer(group) => group.tick(env),
             GroupKind::Share(group) => group.tick(env),
+            GroupKind::Streams(group) => group.tick(env),
         }
     }
 
@@ -151,6 +172,7 @@ impl Group {
             GroupKind::Classic(group) => group.activate(env),
             GroupKind::Consumer(group) => group.activate(env),
             GroupKind::Share(group) => group.activate(env),
+            GroupKind::Streams(group) => group.activate(env),
         }
     }
 }

@@ -47,7 +47,7 @@ impl GroupCoordinatorShard {
                 }
                 Err(error) => join.reject(error.code, env.replies),
             },
-            Ok(Group { kind: GroupKind::Share(_), .. }) => {
+            Ok(Group { kind: GroupKind::Share(_) | GroupKind::Streams(_), .. }) => {
                 join.reject(ErrorCode::InconsistentGroupProtocol, env.replies)
             }
             Err(error) => join.reject(error, env.replies),
@@ -76,7 +76,7 @@ impl GroupCoordinatorShard {
                     env.replies.push(DelayedGroupReply { request_id, response, after: reply.after });
                 })
             }
-            Ok(Group { kind: GroupKind::Share(_), .. }) => Err(ErrorCode::UnknownMemberId),
+            Ok(Group { kind: GroupKind::Share(_) | GroupKind::Streams(_), .. }) => Err(ErrorCode::UnknownMemberId),
             Err(error) => Err(error),
         };
         if let Err(error_code) = result {
@@ -103,7 +103,7 @@ impl GroupCoordinatorShard {
                 self.reschedule(env, &request.group_id, env.now); // the heartbeat may have set a deadline for rejoining
                 result.map_err(ErrorCode::from)
             }
-            Ok(Group { kind: GroupKind::Share(_), .. }) => Err(ErrorCode::UnknownMemberId),
+            Ok(Group { kind: GroupKind::Share(_) | GroupKind::Streams(_), .. }) => Err(ErrorCode::UnknownMemberId),
             Err(error) => Err(error),
         };
         let error_code = result.err().unwrap_or(ErrorCode::None);
@@ -126,7 +126,7 @@ impl GroupCoordinatorShard {
             Ok(Group { kind: GroupKind::Consumer(group), .. }) => {
                 group.leave_group(env, members).map_err(ErrorCode::from)
             }
-            Ok(Group { kind: GroupKind::Share(_), .. }) | Err(ErrorCode::UnknownMemberId) => {
+            Ok(Group { kind: GroupKind::Share(_) | GroupKind::Streams(_), .. }) | Err(ErrorCode::UnknownMemberId) => {
                 Ok(members.iter().map(|member| leave_result(member, Err(ErrorCode::UnknownMemberId))).collect())
             }
             Err(error) => Err(error),

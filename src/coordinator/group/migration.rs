@@ -8,9 +8,10 @@ use super::consumer::ConsumerGroup;
 use super::env::{Env, MigrationPolicy, TopicFilter};
 use super::error::GroupError;
 use super::kind::{Group, GroupKind};
-use super::records::{GroupMetadataKey, OffsetsRecord};
+use super::records::{GroupMetadataKey, GroupMetadataValue, OffsetsRecord};
 use super::shard::GroupCoordinatorShard;
 use crate::coordinator::AppendError;
+use crate::kafka_wire::consumer_protocol::PROTOCOL_TYPE;
 use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use crate::kafka_wire::{ErrorCode, Text};
 
@@ -37,7 +38,7 @@ impl GroupCoordinatorShard {
         self.check_not_deleting(env.now, id).map_err(|code| GroupError::new(code, "The group is being deleted."))?;
         self.admit_group(env, id)?;
         match self.by_id.get(id).map(|group| &group.kind) {
-            Some(GroupKind::Consumer(_) | GroupKind::Share(_)) => return Ok(()),
+            Some(GroupKind::Consumer(_) | GroupKind::Share(_) | GroupKind::Streams(_)) => return Ok(()),
             Some(GroupKind::Classic(group)) if group.written_at().is_some() || !group.is_empty() => {
                 check_upgrade(env, request, group)?;
                 let records = ConsumerGroup::upgrade_records(id, group, env.image, topic_filter)
@@ -59,7 +60,7 @@ impl GroupCoordinatorShard {
         Ok(())
     }
 
-    /// Converts an empty consumer group to a classic group, so that a classic member can join.
+    /// Converts an empty consumer or streams group to a classic group, so that a classic member can join.
     pub(super) fn prepare_classic_group(&mut self, env: &mut Env<'_>, id: &Text) -> Result<(), ErrorCode> {
         let Some(group) = self.by_id.get_mut(id) else { return Ok(()) };
         match &group.kind {
@@ -68,6 +69,17 @@ impl GroupCoordinatorShard {
             }
             GroupKind::Consumer(members) if members.is_empty() => {
                 let records = members.downgrade_empty();
+                self.write(env, records).map_err(AppendError::code)?;
+            }
+            GroupKind::Streams(streams) if streams.is_empty() => {
+                // The join may never complete, so the record keeps the time at which the offsets' retention began.
+                let value = GroupMetadataValue {
+                    protocol_type: Text::from_static(PROTOCOL_TYPE),
+                    current_state_timestamp: Some(streams.emptied_at().0).filter(|since| *since > 0).unwrap_or(-1),
+                    ..GroupMetadataValue::default()
+                };
+                let mut records = streams.tombstones();
+                records.push(OffsetsRecord::GroupMetadata(GroupMetadataKey { group: id.detached() }, Some(value)));
                 self.write(env, records).map_err(AppendError::code)?;
             }
             _ => {}

@@ -20,6 +20,8 @@ mod records;
 mod shard;
 mod share;
 mod share_requests;
+mod streams;
+mod streams_requests;
 
 #[cfg(test)]
 mod tests;
@@ -28,7 +30,7 @@ pub(crate) use consumer::PatternScan;
 pub(crate) use diagnosis::{AwaitedAction, Diagnosis, MemberStatus};
 pub use env::{
     ClientInfo, ConsumerSettings, DelayedGroupReply, Env, GroupResponse, GroupSettings, MigrationPolicy,
-    PatternMatches, ShareSettings, TopicFilter,
+    PatternMatches, ShareSettings, StreamsSettings, TopicFilter,
 };
 pub use events::GroupEvent;
 #[cfg(test)]
@@ -37,5 +39,7 @@ pub(crate) use events::{Cause, GroupEventKind, MemberLabel};
 pub(crate) use offsets::{CopyOutcome, CopyRequest, CopyResponse, GroupCopy, OffsetCopy, Ticket};
 pub(crate) use progress::{GroupActivity, GroupPosition, MAX_MONITORED_ID_BYTES};
 pub use shard::GroupCoordinatorShard;
+pub use streams::StreamsHeartbeat;
+pub(crate) use streams::StreamsStatus;
 
 pub use super::RequestId;

@@ -89,7 +89,7 @@ fn subscribed_topics(env: &Env<'_>, group: &Group, budget: &mut Budget) -> Optio
     let decoded_bytes: usize = match &group.kind {
         GroupKind::Classic(classic) => classic.subscription_bytes(),
         GroupKind::Consumer(consumer) => consumer.classic_subscriptions().map(|metadata| metadata.len()).sum(),
-        GroupKind::Share(_) => 0,
+        GroupKind::Share(_) | GroupKind::Streams(_) => 0,
     };
     budget.spend(1, decoded_bytes);
 

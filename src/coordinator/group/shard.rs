@@ -9,6 +9,7 @@ use super::env::Env;
 use super::kind::{Group, GroupKind};
 use super::offsets::{DeletedTopics, GroupFilters, PendingTransaction, TopicPartition, is_qualified};
 use super::records::{self, OffsetCommitKey, OffsetsRecord, RETRY_BACKOFF_MS};
+use super::streams;
 use crate::base::ids::{MirrorId, Offset, ProducerId, Uuid};
 use crate::base::quote::excerpt;
 use crate::base::time::Millis;
@@ -73,6 +74,9 @@ impl GroupCoordinatorShard {
         while let Some((id, _)) = self.activation.next_entry(&self.by_id, env.now, &budget) {
             if let Some(group) = self.by_id.get_mut(&id) {
                 budget.spend(1 + group.size(), id.as_bytes().len());
+                if let GroupKind::Streams(streams) = &group.kind {
+                    budget.spend(streams.topology_entries(), 0);
+                }
                 group.activate(env);
             }
             self.reschedule(env, &id, env.now);
@@ -125,7 +129,7 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Notifies all consumer and share groups that topics were created, deleted or given more partitions.
+    /// Notifies all groups with computed assignments that topics were created, deleted or given more partitions.
     pub(crate) fn on_topics_changed(&mut self, now: Millis) {
         self.notification.start(now);
         self.notify_groups(now);
@@ -138,6 +142,7 @@ impl GroupCoordinatorShard {
             match self.by_id.get_mut(&id).map(|group| &mut group.kind) {
                 Some(GroupKind::Consumer(group)) => group.on_topics_changed(),
                 Some(GroupKind::Share(group)) => group.on_topics_changed(),
+                Some(GroupKind::Streams(group)) => group.on_topics_changed(),
                 Some(GroupKind::Classic(_)) | None => {}
             }
         }
@@ -186,7 +191,10 @@ impl GroupCoordinatorShard {
             record @ (OffsetsRecord::ShareGroupMetadata(..) | OffsetsRecord::ShareGroupMemberMetadata(..)) => {
                 self.apply_to_share_group(offset, record)
             }
-            record => self.apply_to_consumer_group(offset, &record),
+            record => match streams::Change::from_record(&record) {
+                Some((id, change)) => self.apply_to_streams_group(offset, id, change),
+                None => self.apply_to_consumer_group(offset, &record),
+            },
         }
     }
 
@@ -194,7 +202,7 @@ impl GroupCoordinatorShard {
         let Some((id, change)) = Change::from_record(record) else { return };
         if !change.is_tombstone() {
             let group = self.by_id.entry(id.clone()).or_insert_with_key(|id| Group::new(id.clone()));
-            if matches!(group.kind, GroupKind::Classic(_)) {
+            if matches!(group.kind, GroupKind::Classic(_) | GroupKind::Streams(_)) {
                 group.kind = GroupKind::Consumer(ConsumerGroup::new(id.clone()));
             }
         }
@@ -203,7 +211,7 @@ impl GroupCoordinatorShard {
         match &mut group.kind {
             GroupKind::Consumer(_) if is_deleted => group.kind = GroupKind::Classic(ClassicGroup::new(id.clone())),
             GroupKind::Consumer(group) => group.replay(offset, change),
-            GroupKind::Classic(_) | GroupKind::Share(_) => {}
+            GroupKind::Classic(_) | GroupKind::Share(_) | GroupKind::Streams(_) => {}
         }
         if is_deleted {
             self.deleted_at = Some(offset);
@@ -286,6 +294,7 @@ impl GroupCoordinatorShard {
             GroupKind::Classic(group) => group.diagnose(),
             GroupKind::Consumer(group) => group.diagnose(),
             GroupKind::Share(group) => group.diagnose(),
+            GroupKind::Streams(group) => group.diagnose(),
         };
         Some(Reply { response, after: group.written_at() })
     }
@@ -320,6 +329,7 @@ fn to_listed_group(id: &Text, group: &Group) -> ListedGroup {
         GroupKind::Classic(group) => ("classic", group.protocol_type().cloned(), group.state_name()),
         GroupKind::Consumer(group) => ("consumer", Some(Text::from_static(PROTOCOL_TYPE)), group.state_name()),
         GroupKind::Share(group) => ("share", Some(Text::from_static("share")), group.state_name()),
+        GroupKind::Streams(group) => ("streams", Some(Text::from_static("streams")), group.state_name()),
     };
     ListedGroup {
         group_id: id.clone(),

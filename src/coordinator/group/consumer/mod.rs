@@ -36,5 +36,6 @@ mod tests;
 pub use change::Change;
 pub use group::ConsumerGroup;
 pub(crate) use group::default_heartbeat_interval_ms;
+pub(crate) use member::STATIC_LEAVE_EPOCH;
 pub(crate) use scan::PatternScan;
-pub(crate) use validation::{JOIN_EPOCH, LEAVE_EPOCH, check_heartbeat};
+pub(crate) use validation::{JOIN_EPOCH, LEAVE_EPOCH, check_heartbeat, check_not_blank, invalid};

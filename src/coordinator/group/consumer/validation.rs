@@ -49,7 +49,7 @@ fn check_join(request: &ConsumerGroupHeartbeatRequest) -> Result<(), GroupError>
     }
 }
 
-fn check_not_blank(text: Option<&Text>, name: &str) -> Result<(), GroupError> {
+pub(crate) fn check_not_blank(text: Option<&Text>, name: &str) -> Result<(), GroupError> {
     match text {
         Some(text) if text.trim().is_empty() => Err(invalid(format!("{name} can't be empty."))),
         _ => Ok(()),
@@ -81,6 +81,6 @@ fn check_pattern(pattern: Option<&Text>, matches: Option<&PatternMatches>) -> Re
     })
 }
 
-fn invalid(message: impl Into<String>) -> GroupError {
+pub(crate) fn invalid(message: impl Into<String>) -> GroupError {
     GroupError::new(ErrorCode::InvalidRequest, message)
 }

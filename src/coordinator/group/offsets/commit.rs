@@ -147,6 +147,7 @@ impl GroupCoordinatorShard {
                 group.check_commit(now, &request.member_id, instance, generation).map(|()| CommitPermission::All)
             }
             Some(GroupKind::Consumer(group)) => group.check_commit(version, false, &request.member_id, generation),
+            Some(GroupKind::Streams(group)) => group.check_commit(version, false, &request.member_id, generation),
             Some(GroupKind::Share(_)) => Err(ErrorCode::GroupIdNotFound),
             // An admin tool, or a consumer that assigns its own partitions, joins no group and so has no generation.
             None if generation < 0 => Ok(CommitPermission::All),

@@ -62,6 +62,7 @@ impl GroupCoordinatorShard {
         if !tombstones.is_empty() {
             env.log.exempt_next_append();
             self.write(env, tombstones)?;
+            self.charge_offsets(env, id); // pending offsets can outlive a topology, whose charge ends here
         }
         Ok(Progress::Done)
     }
@@ -296,6 +297,7 @@ impl GroupCoordinatorShard {
                 GroupKind::Consumer(consumer) => {
                     budget.spend(1, consumer.classic_subscriptions().map(|metadata| metadata.len()).sum());
                 }
+                GroupKind::Streams(streams) => budget.spend(streams.topology_entries(), 0),
                 GroupKind::Share(_) => {}
             }
             budget.spend_on_append();

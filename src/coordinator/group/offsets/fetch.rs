@@ -8,7 +8,6 @@ use crate::base::ids::{TopicId, Uuid};
 use crate::base::mutants::Mutant;
 use crate::coordinator::Reply;
 use crate::coordinator::group::env::Env;
-use crate::coordinator::group::kind::{Group, GroupKind};
 use crate::coordinator::group::records::OffsetCommitValue;
 use crate::coordinator::group::shard::GroupCoordinatorShard;
 use crate::coordinator::steps::{Budget, Page, entries_from};
@@ -39,12 +38,12 @@ impl GroupCoordinatorShard {
         first_topic: Option<&Text>,
     ) -> Reply<(OffsetFetchResponseGroup, Option<Text>)> {
         let group = self.by_id.get(&request.group_id).map(Box::as_ref);
-        if let Some(Group { kind: GroupKind::Consumer(members), .. }) = group
-            && let Err(error_code) = members.check_fetch(request.member_id.as_ref(), request.member_epoch)
+        if let Some(group) = group
+            && let Err(error_code) = group.check_fetch(request.member_id.as_ref(), request.member_epoch)
         {
             let group_id = request.group_id.clone();
             let response = OffsetFetchResponseGroup { group_id, error_code, ..Default::default() };
-            return Reply { response: (response, None), after: members.written_at() };
+            return Reply { response: (response, None), after: group.written_at() };
         }
         let offsets = group.map(|group| &group.offsets);
         let lookup = OffsetLookup {

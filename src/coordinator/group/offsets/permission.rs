@@ -3,6 +3,7 @@
 use crate::base::ids::PartitionIndex;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::reconcile::CurrentAssignment;
+use crate::coordinator::group::streams::{StreamsMember, StreamsState};
 use crate::kafka_wire::ErrorCode;
 use crate::metadata::topics::Topic;
 
@@ -20,6 +21,12 @@ pub(crate) enum CommitPermission<'a> {
         epoch: i32,
         error: ErrorCode,
     },
+    /// The sender is a member of a streams group, and has sent an epoch that is not newer than its own.
+    Tasks {
+        group: &'a StreamsState,
+        member: &'a StreamsMember,
+        epoch: i32,
+    },
 }
 
 impl CommitPermission<'_> {
@@ -29,6 +36,10 @@ impl CommitPermission<'_> {
             Self::OwnedSince { current, epoch, error } => {
                 let since = current.owned_since(&TopicIdPartition { topic: topic.id, partition });
                 if since.is_some_and(|since| since <= epoch) { Ok(()) } else { Err(error) }
+            }
+            Self::Tasks { group, member, epoch } => {
+                let is_allowed = group.may_commit(member, epoch, &topic.name, partition.0);
+                if is_allowed { Ok(()) } else { Err(ErrorCode::StaleMemberEpoch) }
             }
         }
     }

@@ -88,6 +88,7 @@ impl GroupCoordinatorShard {
                 .check_txn_commit(member, request.group_instance_id.as_ref(), generation)
                 .map(|()| CommitPermission::All),
             Some(GroupKind::Consumer(group)) => group.check_commit(version, true, member, generation),
+            Some(GroupKind::Streams(group)) => group.check_commit(version, true, member, generation),
             Some(GroupKind::Share(_)) => Err(ErrorCode::GroupIdNotFound),
             None if generation < 0 => Ok(CommitPermission::All),
             None => Err(ErrorCode::IllegalGeneration),

@@ -9,8 +9,8 @@
 //!                                                       └─────── no ───► UnreleasedPartitions, until they are
 //! ```
 //!
-//! An item becomes free only when its owner confirms the revocation or is removed from the group, so it never has
-//! two owners.
+//! An item becomes free only when its owner confirms the revocation or is removed from the group, so it never has two
+//! owners.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,8 +61,8 @@ impl<T: Clone + Ord> AssignmentBuilder<'_, T> {
         self.transition(state, self.target_epoch, assigned, BTreeMap::new())
     }
 
-    /// Revokes the member's items that it no longer subscribes to. This does not wait for a new target
-    /// assignment, so that the client is never assigned a topic that it has just unsubscribed from.
+    /// Revokes the items that the member no longer subscribes to. This does not wait for a new target assignment, so
+    /// that the client is never assigned a topic that it has just unsubscribed from.
     fn revoke_unsubscribed(&self) -> CurrentAssignment<T> {
         let current = self.current;
         let (assigned, unsubscribed) = split(&current.assigned, self.is_subscribed);

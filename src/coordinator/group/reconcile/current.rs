@@ -98,7 +98,7 @@ impl<T: Ord> CurrentAssignment<T> {
     }
 
     /// Returns the member's next step, or `None` if it has converged or is itself waiting for another member.
-    /// `is_blocked` says whether another member holds a part of its target.
+    /// `is_blocked` returns whether another member holds a part of its target.
     pub(crate) fn awaited_action(&self, assignment_epoch: i32, is_blocked: impl Fn() -> bool) -> Option<AwaitedAction> {
         match self.state {
             _ if self.is_reconciled_to(assignment_epoch) => None,

@@ -1,5 +1,5 @@
-//! What consumer groups (KIP-848) and streams groups (KIP-1071) have in common: the coordinator computes a target
-//! assignment, and the heartbeats of each member move that member towards its part of it.
+//! The code that consumer groups (KIP-848) and streams groups (KIP-1071) share. In both, the coordinator computes a
+//! target assignment, and the heartbeats of each member move that member towards its part of it.
 //!
 //! The types are generic over the *item* that is assigned. That is a partition in a consumer group, and a task with a
 //! role in a streams group.

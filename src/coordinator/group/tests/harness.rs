@@ -431,6 +431,7 @@ fn settings() -> GroupSettings {
         offsets_retention_check_ms: 10 * MINUTE,
         offset_metadata_max_bytes: 10,
         share: Default::default(),
+        streams: StreamsSettings { session_timeout_ms: 45_000, max_size: 100, ..StreamsSettings::default() },
         consumer: ConsumerSettings {
             session_timeout_ms: 45_000,
             heartbeat_interval_ms: None,

@@ -171,6 +171,7 @@ fn settings() -> GroupSettings {
         offsets_retention_check_ms: 1,
         offset_metadata_max_bytes: 4_096,
         share: Default::default(),
+        streams: Default::default(),
         consumer: ConsumerSettings {
             session_timeout_ms: 45_000,
             heartbeat_interval_ms: None,
