@@ -18,5 +18,7 @@ mod random;
 mod restored_offsets;
 mod restored_topics;
 mod steps;
+mod streams;
+mod streams_random;
 mod subscriptions;
 mod transactions;
