@@ -247,13 +247,53 @@ pub(super) const SERVER: &[Key] = &scoped(
         int("share.coordinator.state.topic.segment.bytes", 100 * MIB)
             .at_least(1)
             .doc("Segment size of __share_group_state."),
+        // Streams groups, where the coordinator assigns the tasks of a Kafka Streams application (KIP-1071).
+        int("group.streams.heartbeat.interval.ms", 5 * SECOND)
+            .at_least(1)
+            .doc("Interval between the heartbeats of a streams client."),
+        int("group.streams.initial.rebalance.delay.ms", 3 * SECOND)
+            .at_least(0)
+            .doc("Delay before the first assignment of a streams group, so that more members can join."),
+        int("group.streams.max.assignment.interval.ms", 15 * SECOND)
+            .at_least(0)
+            .doc("Upper bound for a group's streams.assignment.interval.ms."),
+        int("group.streams.max.heartbeat.interval.ms", 15 * SECOND)
+            .at_least(1)
+            .doc("Upper bound for a group's streams.heartbeat.interval.ms."),
+        int("group.streams.max.session.timeout.ms", MINUTE)
+            .at_least(1)
+            .doc("Upper bound for a group's streams.session.timeout.ms."),
+        int("group.streams.max.size", INT_MAX).at_least(1).doc("Maximum number of members in a streams group."),
+        int("group.streams.max.standby.replicas", 2)
+            .at_least(0)
+            .doc("Upper bound for a group's streams.num.standby.replicas."),
+        int("group.streams.min.assignment.interval.ms", 0)
+            .at_least(0)
+            .doc("Lower bound for a group's streams.assignment.interval.ms."),
+        int("group.streams.min.heartbeat.interval.ms", 5 * SECOND)
+            .at_least(1)
+            .doc("Lower bound for a group's streams.heartbeat.interval.ms."),
+        int("group.streams.min.session.timeout.ms", 45 * SECOND)
+            .at_least(1)
+            .doc("Lower bound for a group's streams.session.timeout.ms."),
+        int("group.streams.num.standby.replicas", 0)
+            .at_least(0)
+            .doc("Number of standby replicas of each task's state in a streams group."),
+        int("group.streams.session.timeout.ms", 45 * SECOND)
+            .at_least(1)
+            .doc("Time without a heartbeat after which a streams client is removed from its group."),
     ],
 );
 
-/// Broker configuration keys that apply to consumer groups and can be changed at runtime.
+/// Broker configuration keys that apply to groups and can be changed at runtime.
 pub(super) const SERVER_DYNAMIC: &[Key] = &scoped(
     Scope::ClusterWide,
-    [int("group.consumer.assignment.interval.ms", SECOND)
-        .at_least(0)
-        .doc("Minimum time between two computations of a consumer group's partition assignment.")],
+    [
+        int("group.consumer.assignment.interval.ms", SECOND)
+            .at_least(0)
+            .doc("Minimum time between two computations of a consumer group's partition assignment."),
+        int("group.streams.assignment.interval.ms", SECOND)
+            .at_least(0)
+            .doc("Minimum time between two computations of a streams group's task assignment."),
+    ],
 );

@@ -55,8 +55,6 @@ pub(super) const NO_QUOTA_WINDOWS: IgnoreReason =
 pub(super) const NO_REQUEST_QUEUE: IgnoreReason = note("Dohle has no request queue");
 pub(super) const NO_SASL_BETWEEN_NODES: IgnoreReason = note("nodes communicate over dohle.peer.listen, without SASL");
 pub(super) const NO_SHARE_TUNING: IgnoreReason = note("share coordinators need no tuning in Dohle");
-pub(super) const NO_STREAMS_GROUPS: IgnoreReason =
-    note("streams groups are not supported yet, so Kafka Streams uses classic groups");
 pub(super) const NO_SUCH_COMPONENT: IgnoreReason = note("this key tunes a part of Kafka that does not exist in Dohle");
 pub(super) const NO_THREAD_POOLS: IgnoreReason = note("Dohle runs one reactor per core instead of this thread pool");
 pub(super) const NO_TIERING_TUNING: IgnoreReason =
@@ -116,7 +114,6 @@ const UNDECLARED_KEYS: &[Rule] = &[
     ),
     (&["group.share.assign*"], BUILT_IN_SHARE_ASSIGNOR),
     (&["share.coordinator.snapshot.*"], NO_SHARE_TUNING),
-    (&["group.streams.*"], NO_STREAMS_GROUPS),
     (
         &["producer.purgatory.*", "fetch.purgatory.*", "delete.records.purgatory.*", "share.fetch.purgatory.*"],
         NO_PURGATORY,

@@ -4,7 +4,7 @@
 //! keys (`topic.rs`, `group.rs`) that have no effect either.
 
 use super::ignore_reasons as reason;
-use super::key::{Constraint, INT_MAX, KIB, Key, MIB, MINUTE, SECOND, Scope, ValueType};
+use super::key::{Constraint, KIB, Key, MIB, MINUTE, SECOND, Scope, ValueType};
 use super::key::{boolean, class, double, int, list, long, scoped, short, text, unset};
 
 pub(super) const STATIC: &[Key] = &scoped(
@@ -88,54 +88,6 @@ pub(super) const STATIC: &[Key] = &scoped(
             .at_least(0)
             .doc("Lower bound for a group's share.assignment.interval.ms.")
             .ignored(reason::BUILT_IN_SHARE_ASSIGNOR),
-        int("group.streams.heartbeat.interval.ms", 5 * SECOND)
-            .at_least(1)
-            .doc("Interval between the heartbeats of a streams client.")
-            .ignored(reason::NO_STREAMS_GROUPS),
-        int("group.streams.initial.rebalance.delay.ms", 3 * SECOND)
-            .at_least(0)
-            .doc("Delay before the first assignment of a streams group, so that more members can join.")
-            .ignored(reason::NO_STREAMS_GROUPS),
-        int("group.streams.max.assignment.interval.ms", 15 * SECOND)
-            .at_least(0)
-            .doc("Upper bound for a group's streams.assignment.interval.ms.")
-            .ignored(reason::NO_STREAMS_GROUPS),
-        int("group.streams.max.heartbeat.interval.ms", 15 * SECOND)
-            .at_least(1)
-            .doc("Upper bound for a group's streams.heartbeat.interval.ms.")
-            .ignored(reason::NO_STREAMS_GROUPS),
-        int("group.streams.max.session.timeout.ms", MINUTE)
-            .at_least(1)
-            .doc("Upper bound for a group's streams.session.timeout.ms.")
-            .ignored(reason::NO_STREAMS_GROUPS),
-        int("group.streams.max.size", INT_MAX)
-            .at_least(1)
-            .doc("Maximum number of members in a streams group.")
-            .ignored(reason::NO_STREAMS_GROUPS),
-        int("group.streams.max.standby.replicas", 2)
-            .at_least(0)
-            .doc("Upper bound for a group's streams.num.standby.replicas.")
-            .ignored(reason::NO_STREAMS_GROUPS),
-        int("group.streams.min.assignment.interval.ms", 0)
-            .at_least(0)
-            .doc("Lower bound for a group's streams.assignment.interval.ms.")
-            .ignored(reason::NO_STREAMS_GROUPS),
-        int("group.streams.min.heartbeat.interval.ms", 5 * SECOND)
-            .at_least(1)
-            .doc("Lower bound for a group's streams.heartbeat.interval.ms.")
-            .ignored(reason::NO_STREAMS_GROUPS),
-        int("group.streams.min.session.timeout.ms", 45 * SECOND)
-            .at_least(1)
-            .doc("Lower bound for a group's streams.session.timeout.ms.")
-            .ignored(reason::NO_STREAMS_GROUPS),
-        int("group.streams.num.standby.replicas", 0)
-            .at_least(0)
-            .doc("Number of standby replicas of each task's state in a streams group.")
-            .ignored(reason::NO_STREAMS_GROUPS),
-        int("group.streams.session.timeout.ms", 45 * SECOND)
-            .at_least(1)
-            .doc("Time without a heartbeat after which a streams client is removed from its group.")
-            .ignored(reason::NO_STREAMS_GROUPS),
         int("initial.broker.registration.timeout.ms", MINUTE)
             .doc("Maximum time that a broker may take to register with the controller at startup.")
             .ignored(reason::FIXED_TIMEOUT),
@@ -535,10 +487,6 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             .at_least(0)
             .doc("Minimum time between two computations of a share group's partition assignment.")
             .ignored(reason::BUILT_IN_SHARE_ASSIGNOR),
-        int("group.streams.assignment.interval.ms", SECOND)
-            .at_least(0)
-            .doc("Minimum time between two computations of a streams group's task assignment.")
-            .ignored(reason::NO_STREAMS_GROUPS),
         double("log.cleaner.io.buffer.load.factor", 0.9)
             .doc("Maximum load factor of the log cleaner's hash table.")
             .ignored(reason::NO_SUCH_COMPONENT),

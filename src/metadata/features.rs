@@ -24,13 +24,16 @@ pub(crate) struct Feature {
 /// The feature that switches on share groups (1) and their dead-letter queues (2).
 pub(crate) const SHARE_VERSION: Feature = Feature { name: "share.version", lowest: 0, highest: 2 };
 
-/// The supported features. `metadata.version` uses the level numbers of Kafka 4.3. `streams.version` is omitted, so
-/// that clients do not try to use streams groups.
-pub(crate) const FEATURES: [Feature; 5] = [
+/// The feature that switches on streams groups.
+pub(crate) const STREAMS_VERSION: Feature = Feature { name: "streams.version", lowest: 0, highest: 1 };
+
+/// The supported features. `metadata.version` uses the level numbers of Kafka 4.3.
+pub(crate) const FEATURES: [Feature; 6] = [
     Feature { name: "metadata.version", lowest: 7, highest: 30 },
     Feature { name: "eligible.leader.replicas.version", lowest: 0, highest: 1 },
     Feature { name: "group.version", lowest: 0, highest: 1 },
     SHARE_VERSION,
+    STREAMS_VERSION,
     Feature { name: "transaction.version", lowest: 0, highest: 2 },
 ];
 

@@ -14,6 +14,7 @@ use crate::broker::limits::COORDINATOR_COMMIT_TIMEOUT;
 use crate::config::{KeyName, Origin, ResolvedConfig, key};
 use crate::coordinator::group::{
     ConsumerSettings, Env, GroupCoordinatorShard, GroupResponse, GroupSettings, MigrationPolicy, ShareSettings,
+    StreamsSettings,
 };
 use crate::coordinator::totals::Totals;
 use crate::coordinator::{CoordinatorLog, DelayedReply};
@@ -242,6 +243,14 @@ pub(in crate::broker) fn group_settings(node: &ResolvedConfig) -> GroupSettings 
             session_timeout_ms: number(key!("group.share.session.timeout.ms")).unsigned_abs(),
             heartbeat_interval_ms: explicit_value(node, key!("group.share.heartbeat.interval.ms")),
             max_size: count(key!("group.share.max.size")),
+        },
+        streams: StreamsSettings {
+            session_timeout_ms: number(key!("group.streams.session.timeout.ms")).unsigned_abs(),
+            heartbeat_interval_ms: explicit_value(node, key!("group.streams.heartbeat.interval.ms")),
+            assignment_interval_ms: number(key!("group.streams.assignment.interval.ms")).unsigned_abs(),
+            initial_rebalance_delay_ms: number(key!("group.streams.initial.rebalance.delay.ms")).unsigned_abs(),
+            max_size: count(key!("group.streams.max.size")),
+            standby_replicas: count(key!("group.streams.num.standby.replicas")),
         },
     }
 }

@@ -17,7 +17,7 @@ use crate::base::ids::{TopicId, Uuid};
 use crate::base::quote::excerpt;
 use crate::broker::PendingCreation;
 use crate::controller::{CreatedTopic, NewTopic};
-use crate::kafka_wire::{ErrorCode, Request, Text};
+use crate::kafka_wire::{ErrorCode, Request};
 use crate::metadata::Image;
 use crate::metadata::acls::ResourceType;
 use crate::security::delegation::Delegation;
@@ -134,7 +134,7 @@ impl<K: Ord> Results<K> {
     }
 }
 
-/// The topics that a Metadata request is creating. They are recorded when this value is dropped.
+/// The topics that a Metadata request or a heartbeat is creating. They are recorded when this value is dropped.
 pub(super) struct AutoCreation<'a> {
     changes: Changes<'a>,
     results: BTreeMap<String, Option<ErrorCode>>,
@@ -142,9 +142,9 @@ pub(super) struct AutoCreation<'a> {
 }
 
 impl<'a> AutoCreation<'a> {
-    /// Returns `None` if the topics must not be created yet. A Metadata request does not wait, as clients repeat it.
-    pub fn admit(context: &RequestContext, names: &[Text]) -> Option<Admission> {
-        let request_bytes = names.iter().map(|name| name.len() as u64 + 1).sum();
+    /// Returns `None` if the topics must not be created yet. The request does not wait, as clients repeat it.
+    pub fn admit(context: &RequestContext, topics: &[NewTopic]) -> Option<Admission> {
+        let request_bytes = topics.iter().map(|topic| topic.name.len() as u64 + 1).sum();
         context.listener_context().security.audit.try_admit(context.client.principal(), request_bytes)
     }
 

@@ -149,6 +149,8 @@ apis! {
     ShareAcknowledge => deferred share_acknowledge, Connection;
     AddRaftVoter => command add_raft_voter, Background;
     RemoveRaftVoter => command remove_raft_voter, Background;
+    StreamsGroupHeartbeat => deferred streams_group_heartbeat, Connection;
+    StreamsGroupDescribe => deferred streams_group_describe, Background, SteppedList::since(0);
     DescribeShareGroupOffsets => deferred describe_share_group_offsets, Background, SteppedList::since(0);
     AlterShareGroupOffsets => change alter_share_group_offsets, BySize;
     DeleteShareGroupOffsets => change delete_share_group_offsets, BySize;
@@ -518,7 +520,7 @@ mod tests {
     /// The APIs that applications use to log in, produce, consume and coordinate. The audit log leaves them out.
     const ORDINARY: &str = "Fetch Metadata OffsetFetch FindCoordinator JoinGroup Heartbeat SyncGroup SaslHandshake \
         ApiVersions InitProducerId OffsetForLeaderEpoch AddPartitionsToTxn AddOffsetsToTxn EndTxn TxnOffsetCommit \
-        SaslAuthenticate ConsumerGroupHeartbeat ShareGroupHeartbeat ShareFetch ShareAcknowledge";
+        SaslAuthenticate ConsumerGroupHeartbeat ShareGroupHeartbeat ShareFetch ShareAcknowledge StreamsGroupHeartbeat";
 
     #[test]
     fn every_api_is_audited_or_known_to_make_no_administrative_change() {
@@ -532,7 +534,7 @@ mod tests {
     /// The APIs that use the state of their connection, or on whose speed applications depend.
     const NEVER_MOVED: &str = "Fetch OffsetCommit JoinGroup Heartbeat LeaveGroup SyncGroup SaslHandshake ApiVersions \
         InitProducerId AddPartitionsToTxn AddOffsetsToTxn EndTxn WriteTxnMarkers TxnOffsetCommit SaslAuthenticate \
-        ConsumerGroupHeartbeat ShareGroupHeartbeat ShareFetch ShareAcknowledge";
+        ConsumerGroupHeartbeat ShareGroupHeartbeat ShareFetch ShareAcknowledge StreamsGroupHeartbeat";
 
     /// The APIs whose cost is usually small, and that do not use the state of their connection.
     const MOVED_IF_LARGE: &str = "ListOffsets Metadata OffsetFetch FindCoordinator DeleteRecords OffsetForLeaderEpoch \

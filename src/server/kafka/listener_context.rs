@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::background_reactor::BackgroundReactors;
+use super::creation_attempts::CreationAttempts;
 use super::fetch::SessionCache;
 use super::lock_time::LockTime;
 use super::metrics::PortMetrics;
@@ -68,6 +69,8 @@ pub struct ListenerContext {
     pub(super) background: Arc<BackgroundReactors>,
     /// The time for which each principal has held the locks of the coordinators.
     pub(super) lock_time: Arc<LockTime>,
+    /// The recent attempts to create the internal topics of streams groups.
+    pub(super) creation_attempts: Arc<CreationAttempts>,
     /// The fetch sessions, shared by all listeners because a client may continue its session on another one.
     pub sessions: SessionCache,
     pub metrics: PortMetrics,
@@ -105,6 +108,7 @@ impl ListenerContext {
             regex_worker: Arc::new(FairWorkers::new(vec![executor.worker("regex")])),
             background: Arc::new(BackgroundReactors::start(broker.world())),
             lock_time: Arc::new(LockTime::new(Arc::clone(executor))),
+            creation_attempts: Arc::default(),
             sessions: metrics.fetch_sessions.clone(),
             metrics,
             schema_registry: SchemaRegistry::for_broker(&broker, security.clone()),

@@ -83,6 +83,8 @@ const PAUSED_APIS: &[ApiKey] = &[
     ApiKey::ConsumerGroupDescribe,
     ApiKey::ShareGroupHeartbeat,
     ApiKey::ShareGroupDescribe,
+    ApiKey::StreamsGroupHeartbeat,
+    ApiKey::StreamsGroupDescribe,
     ApiKey::AlterShareGroupOffsets,
     ApiKey::DeleteShareGroupOffsets,
     ApiKey::InitProducerId,
@@ -105,6 +107,7 @@ const MEMBER_APIS: &[ApiKey] = &[
     ApiKey::LeaveGroup,
     ApiKey::ConsumerGroupHeartbeat,
     ApiKey::ShareGroupHeartbeat,
+    ApiKey::StreamsGroupHeartbeat,
 ];
 
 /// The API of a request and, for [`MEMBER_APIS`], its group.

@@ -59,6 +59,7 @@ mod tests {
     use crate::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
     use crate::kafka_wire::messages::offset_fetch::OffsetFetchRequest;
     use crate::kafka_wire::messages::share_group_describe::ShareGroupDescribeRequest;
+    use crate::kafka_wire::messages::streams_group_describe::StreamsGroupDescribeRequest;
     use crate::kafka_wire::{Frame, Request, Writer};
     use crate::server::kafka::dispatch::find_stepped_list;
 
@@ -101,6 +102,7 @@ mod tests {
         assert_finds_list::<FindCoordinatorRequest, _>(|request| &mut request.coordinator_keys);
         assert_finds_list::<OffsetFetchRequest, _>(|request| &mut request.groups);
         assert_finds_list::<ShareGroupDescribeRequest, _>(|request| &mut request.group_ids);
+        assert_finds_list::<StreamsGroupDescribeRequest, _>(|request| &mut request.group_ids);
     }
 
     #[test]

@@ -24,6 +24,7 @@ mod background_reactor;
 mod client_traffic;
 mod configs;
 mod coordinator;
+mod creation_attempts;
 mod dead_letters;
 mod handshake;
 mod handshake_counts;

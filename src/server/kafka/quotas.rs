@@ -297,8 +297,9 @@ impl Throttle {
                 } else {
                     let code = ErrorCode::ThrottlingQuotaExceeded;
                     *item = Err(ApiError::new(code, code.message()));
-                    // A client that only asked for metadata must be able to go on producing to its other topics.
-                    mutations.must_mute = header.api != ApiKey::Metadata;
+                    // A client that only requested metadata must be able to go on producing to its other topics.
+                    // A member of a streams group must be able to stay in it.
+                    mutations.must_mute = !matches!(header.api, ApiKey::Metadata | ApiKey::StreamsGroupHeartbeat);
                 }
             }
         });

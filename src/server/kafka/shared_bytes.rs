@@ -8,7 +8,9 @@ use crate::coordinator::group::GroupResponse;
 use crate::kafka_wire::Text;
 use crate::kafka_wire::budget::total_length;
 use crate::kafka_wire::messages::offset_fetch::OffsetFetchResponseGroup;
-use crate::kafka_wire::messages::{consumer_group_describe, describe_groups, share_group_describe};
+use crate::kafka_wire::messages::{
+    consumer_group_describe, describe_groups, share_group_describe, streams_group_describe,
+};
 
 /// A reply that holds data of a group's members or offsets.
 pub(crate) trait SharedBytes {
@@ -62,6 +64,29 @@ impl SharedBytes for share_group_describe::DescribedGroup {
         for member in &self.members {
             bytes += total_length([&member.member_id, &member.client_id, &member.client_host]);
             bytes += total_length(&member.rack_id) + total_length(&member.subscribed_topic_names);
+        }
+        bytes
+    }
+}
+
+impl SharedBytes for streams_group_describe::DescribedGroup {
+    fn shared_bytes(&self) -> usize {
+        let pair_bytes = |pairs: &[streams_group_describe::KeyValue]| {
+            total_length(pairs.iter().flat_map(|pair| [&pair.key, &pair.value]))
+        };
+        let mut bytes = 0;
+        for member in &self.members {
+            bytes += total_length([&member.member_id, &member.client_id, &member.client_host, &member.process_id]);
+            bytes += total_length(&member.instance_id) + total_length(&member.rack_id);
+            bytes += total_length(member.user_endpoint.iter().map(|endpoint| &endpoint.host));
+            bytes += pair_bytes(&member.client_tags);
+        }
+        for subtopology in self.topology.iter().flat_map(|topology| &topology.subtopologies).flatten() {
+            bytes += subtopology.subtopology_id.len();
+            bytes += total_length(&subtopology.source_topics) + total_length(&subtopology.repartition_sink_topics);
+            for topic in subtopology.repartition_source_topics.iter().chain(&subtopology.state_changelog_topics) {
+                bytes += topic.name.len() + pair_bytes(&topic.topic_configs);
+            }
         }
         bytes
     }

@@ -31,6 +31,8 @@ use dohle::kafka_wire::messages::offset_commit::{
 use dohle::kafka_wire::messages::offset_delete::{OffsetDeleteRequest, OffsetDeleteRequestTopic};
 use dohle::kafka_wire::messages::offset_fetch::OffsetFetchRequest;
 use dohle::kafka_wire::messages::remove_raft_voter::RemoveRaftVoterRequest;
+use dohle::kafka_wire::messages::streams_group_describe::StreamsGroupDescribeRequest;
+use dohle::kafka_wire::messages::streams_group_heartbeat::StreamsGroupHeartbeatRequest;
 use dohle::kafka_wire::messages::update_features::UpdateFeaturesRequest;
 use dohle::kafka_wire::{ApiKey, ErrorCode, RequestHeader};
 use dohle::metadata::acls::{Effect, Operation, ResourceType};
@@ -100,6 +102,9 @@ fn unauthorized_client_is_rejected_by_every_api_and_sees_nothing() {
     let dirs = vec![AlterReplicaLogDir { topics, ..Default::default() }];
     let moves = AlterReplicaLogDirsRequest { dirs, ..Default::default() };
     check(ApiKey::AlterReplicaLogDirs, &format!("{:?}", wire.call_latest(&moves)));
+    check(ApiKey::StreamsGroupHeartbeat, &format!("{:?}", wire.call_latest(&StreamsGroupHeartbeatRequest::default())));
+    let describe = StreamsGroupDescribeRequest { group_ids: vec!["g".into()], ..Default::default() };
+    check(ApiKey::StreamsGroupDescribe, &format!("{:?}", wire.call_latest(&describe)));
 
     let not_rejected: Vec<_> = supported_apis(&mut wire).into_iter().filter(|api| !rejected.contains(api)).collect();
     assert_eq!(not_rejected, NEVER_REJECTED, "these APIs do not check authorization, or this test does not call them");

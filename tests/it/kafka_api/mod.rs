@@ -10,6 +10,7 @@
 //! - `long_lists.rs`: the memory and the results of requests with thousands of distinct entries.
 //! - `wide_requests.rs`: requests with many partitions, which must share their reactor.
 //! - `share_groups.rs`: locks, acknowledgements and failover of share groups.
+//! - `streams_groups.rs`: internal topics, tasks and invalid topologies of streams groups.
 //! - `explain.rs`: group events, and the diagnosis of a group that is stuck.
 //! - `disk_failures.rs`, `stale_metadata.rs`: failed disks, and brokers whose metadata is missing or outdated.
 
@@ -34,6 +35,7 @@ mod sessions;
 pub mod share_groups;
 mod stale_metadata;
 mod startup;
+pub mod streams_groups;
 mod wide_requests;
 pub mod wire;
 

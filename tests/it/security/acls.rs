@@ -47,6 +47,7 @@ use dohle::record::BatchBuilder;
 use super::commands::run;
 use super::sasl::wait_until_open;
 use crate::cluster::Cluster;
+use crate::kafka_api::streams_groups::{self, MISSING_INTERNAL_TOPICS, Member, describe_group, stateful};
 use crate::kafka_api::wire::{batch, now, produce_request};
 use crate::kafka_api::{WireClient, topic};
 use crate::process::{DOHLE, http_get, http_text, poll_until, with_timeout};
@@ -374,6 +375,40 @@ fn pattern_subscription_matches_only_topics_that_the_member_may_describe() {
         };
         poll_until("the target assignment follows the ACLs", target, |names| names == expected);
     }
+}
+
+#[test]
+fn streams_group_creates_and_shows_only_the_topics_that_the_caller_may() {
+    let mut test = TestCluster::start_with(1, streams_groups::SETTINGS);
+    test.create_topic("orders");
+    test.start_coordinators();
+    test.allow("alice", Read, (Group, "g"));
+    test.allow("bob", Read, (Group, "g"));
+    test.allow("alice", Describe, (Topic, "orders"));
+    let mut alice = test.login("alice");
+    let mut bob = test.login("bob");
+
+    let mut member = Member::new("g", vec![stateful("orders", "g-changelog")]);
+    assert_eq!(member.heartbeat(&mut alice).error_code, TopicAuthorizationFailed);
+    test.allow("alice", Describe, (Topic, "g-changelog"));
+    let detail = member.status(&mut alice, MISSING_INTERNAL_TOPICS);
+    assert!(detail.ends_with("; Unauthorized to CREATE on topics g-changelog."), "{detail}");
+
+    // A heartbeat without a topology names no topic, so anyone who may read the group can send it.
+    let detail = member.status(&mut bob, MISSING_INTERNAL_TOPICS);
+    assert_eq!(detail, "The group uses topics that the client is not authorized to describe.");
+    assert_eq!(describe_group(&mut bob, "g").error_code, TopicAuthorizationFailed);
+    assert_eq!(describe_group(&mut alice, "g").group_state, "NotReady");
+
+    test.allow("alice", Create, (Topic, "g-changelog"));
+    member.wait_for_tasks(&mut alice, 1);
+
+    // The coordinator sends the endpoints to a member whose copy has another epoch.
+    member.request.endpoint_information_epoch = -1;
+    assert!(format!("{:?}", member.heartbeat(&mut alice)).contains("orders"));
+    let response = member.heartbeat(&mut bob);
+    assert_eq!(response.error_code, OK);
+    assert!(!format!("{response:?}").contains("orders"), "{response:?}");
 }
 
 #[test]

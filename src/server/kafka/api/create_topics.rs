@@ -13,18 +13,20 @@
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::Duration;
 
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::config::key::Key;
 use crate::config::{key, table};
-use crate::controller::{Command, CreateTopics, NewTopic, Reply, TopicSummary};
+use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, Reply, TopicSummary};
 use crate::kafka_wire::messages::create_topics::{
     CreatableTopic, CreatableTopicConfigs, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse,
 };
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::configs::{REMOTE_STORAGE_ENABLE, is_true};
 use crate::metadata::topics::{Topics, check_name};
-use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
+use crate::server::kafka::audit::AutoCreation;
+use crate::server::kafka::auth::{Authorized, MetadataView, Operation, Permission, Resource};
 use crate::server::kafka::configs::lookup::ConfigSource;
 use crate::server::kafka::request::api_error::{ApiError, merge_results};
 use crate::server::kafka::request::commands::client_timeout;
@@ -32,7 +34,7 @@ use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::find_duplicates;
 
 /// The name of Kafka's metadata log, which some Kafka tools treat as a topic.
-const METADATA_TOPIC: &str = "__cluster_metadata";
+pub(super) const METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// The topic configuration keys that exist in Dohle but not in Kafka 4.3.
 const DOHLE_ONLY_KEYS: [&str; 6] = [
@@ -80,8 +82,41 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: CreateTopicsReq
     CreateTopicsResponse { topics, ..Default::default() }
 }
 
+/// Creates topics that a client needs, although it has sent no CreateTopics request. The client owns them, pays for
+/// them from its mutation quota, and appears in the audit log.
+///
+/// Returns one result for each topic. It is an error if the controller has not decided on that topic.
+pub(super) async fn create_automatically(
+    context: &RequestContext,
+    topics: Vec<NewTopic>,
+    authorized: Authorized,
+    timeout: Duration,
+) -> Vec<Result<CreatedTopic, ApiError>> {
+    let Some(admission) = AutoCreation::admit(context, &topics) else {
+        let error = ApiError::new(ErrorCode::RequestTimedOut, "The audit log has no room for the change yet.");
+        return vec![Err(error); topics.len()];
+    };
+    let mut items: Vec<Result<NewTopic, ApiError>> = topics.into_iter().map(Ok).collect();
+    let mutations = context.admit_mutations(&mut items, |topics, topic| partitions_to_create(context, topics, topic));
+    let admitted: Vec<NewTopic> = items.iter().flatten().cloned().collect();
+
+    let audit = AutoCreation::begin(context, &admitted, admission);
+    let command = Command::CreateTopics(CreateTopics { topics: admitted });
+    let decided = match context.submit(&command, authorized, timeout).await {
+        Ok(Reply::CreatedTopics(decided)) => Ok(decided),
+        Ok(other) => unreachable!("unexpected response to CreateTopics: {other:?}"),
+        Err(error) => Err(error),
+    };
+    match &decided {
+        Ok(created) => audit.finish(created),
+        Err(error) => audit.fail(error.code),
+    }
+    context.client.throttle.settle_mutations(mutations, decided.as_ref(), |topic| topic.outcome.is_err());
+    merge_results(items, decided).collect()
+}
+
 /// Returns the number of partitions that creating `topic` is expected to add.
-pub(super) fn partitions_to_create(context: &RequestContext, topics: &Topics, topic: &NewTopic) -> usize {
+fn partitions_to_create(context: &RequestContext, topics: &Topics, topic: &NewTopic) -> usize {
     topic.count_mutations(topics, context.listener_context().settings().number(key!("num.partitions")))
 }
 
@@ -98,7 +133,7 @@ fn check_name_is_usable(topic: &CreatableTopic, duplicates: &BTreeSet<&Text>) ->
 }
 
 /// Removes the other topic's name from a collision error, unless the client may describe that topic.
-fn hide_collision(view: &MetadataView, name: &str, error: ApiError) -> ApiError {
+pub(super) fn hide_collision(view: &MetadataView, name: &str, error: ApiError) -> ApiError {
     let is_collision = error.code == ErrorCode::InvalidTopicException && check_name(name).is_ok();
     // The controller may have seen another colliding topic than the one in `view`.
     let is_visible = || view.colliding_topic(name).is_some_and(|other| error.message.ends_with(&*other.name));
@@ -110,7 +145,7 @@ fn hide_collision(view: &MetadataView, name: &str, error: ApiError) -> ApiError 
 }
 
 /// Converts a topic in the request to its entry in the controller command.
-fn new_topic(topic: &CreatableTopic) -> Result<NewTopic, ApiError> {
+pub(super) fn new_topic(topic: &CreatableTopic) -> Result<NewTopic, ApiError> {
     let config = |(name, value): (&str, Option<&str>)| match value {
         Some(value) => Ok((name.to_owned(), value.to_owned())),
         None => {

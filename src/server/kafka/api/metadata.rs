@@ -17,10 +17,10 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::create_topics::partitions_to_create;
+use super::create_topics::create_automatically;
 use crate::base::ids::PartitionIndex;
 use crate::config::internal_topics::InternalTopic;
-use crate::controller::{Command, CreateTopics, NewTopic, RejectionCode, Reply};
+use crate::controller::{NewTopic, RejectionCode};
 use crate::kafka_wire::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
     MetadataResponseTopic,
@@ -28,7 +28,6 @@ use crate::kafka_wire::messages::metadata::{
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
-use crate::server::kafka::audit::AutoCreation;
 use crate::server::kafka::auth::{Authorized, MetadataView, NOT_REQUESTED, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::fields::dedup;
@@ -207,26 +206,13 @@ async fn create_with_defaults(
     authorized: Authorized,
     errors: &mut TopicErrors,
 ) {
-    let Some(admission) = AutoCreation::admit(context, names) else { return };
     let new_topic =
         |name: &Text| NewTopic { name: name.to_string(), partitions: -1, replication_factor: -1, ..Default::default() };
-    let mut new: Vec<_> = names.iter().map(|name| Ok(new_topic(name))).collect();
-    let mutations = context.admit_mutations(&mut new, |topics, topic| partitions_to_create(context, topics, topic));
-    let allowed: Vec<_> = new.into_iter().flatten().collect();
-    let audit = AutoCreation::begin(context, &allowed, admission);
-    let command = Command::CreateTopics(CreateTopics { topics: allowed });
-    let created = match context.submit(&command, authorized, KAFKA_AUTO_CREATE_TIMEOUT).await {
-        Ok(Reply::CreatedTopics(created)) => created,
-        Ok(other) => unreachable!("unexpected response to CreateTopics: {other:?}"),
-        // The client will retry its Metadata request.
-        Err(error) => {
-            audit.fail(error.code);
-            return context.client.throttle.settle_mutations(mutations, Err(&error), |()| true);
-        }
-    };
-    audit.finish(&created);
-    context.client.throttle.settle_mutations(mutations, Ok(&created), |topic| topic.outcome.is_err());
-    for topic in &created {
+    let topics = names.iter().map(new_topic).collect();
+    let results = create_automatically(context, topics, authorized, KAFKA_AUTO_CREATE_TIMEOUT).await;
+
+    // A topic on which the controller has not decided stays unknown, so the client repeats its request.
+    for topic in results.iter().flatten() {
         // It is not an error if another request created the topic first. The client finds it when it retries.
         let rejection =
             topic.outcome.as_ref().err().filter(|rejection| rejection.code != RejectionCode::TopicAlreadyExists);

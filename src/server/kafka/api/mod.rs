@@ -78,6 +78,7 @@ pub mod sasl_handshake;
 pub mod share_acknowledge;
 pub mod share_fetch;
 pub mod share_group_heartbeat;
+pub mod streams_group_heartbeat;
 pub mod sync_group;
 pub mod txn_offset_commit;
 pub mod unregister_broker;
@@ -90,6 +91,9 @@ pub mod consumer_group_describe {
 }
 pub mod share_group_describe {
     pub(crate) use super::describe_groups::{NEEDS, handle_share as handle};
+}
+pub mod streams_group_describe {
+    pub(crate) use super::describe_groups::{NEEDS, handle_streams as handle};
 }
 pub mod incremental_alter_configs {
     pub(crate) use super::alter_configs::{NEEDS, handle_incremental as handle};

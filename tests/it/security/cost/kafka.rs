@@ -113,7 +113,7 @@ impl KafkaOperation {
 
     fn encode_field(&self, filler: &mut Filler<'_>, path: &str, field: &Field) -> Vec<u8> {
         let is_usually_null = match field.kind {
-            Kind::Array(_) => field.name == "assignments",
+            Kind::Array(_) => matches!(field.name.as_str(), "assignments" | "task_offsets" | "task_end_offsets"),
             _ if self.api.name == "JoinGroup" => false,
             _ => field.default.is_none() && !matches!(field.name.as_str(), "name" | "group_id" | "topology"),
         };

@@ -26,6 +26,8 @@ pub fn is_usually_empty(operation: &str, path: &str) -> bool {
         "acknowledgement_batches" => operation == "ShareFetch",
         "offsets" => operation == "Groups/Reset",
         "forgotten_topics_data" | "deletions" | "unset" | "references" | "remove" => true,
+        "source_topic_regex" | "copartition_groups" | "state_changelog_topics" => true,
+        "repartition_sink_topics" | "repartition_source_topics" => true,
         field => field.ends_with("_tasks"),
     }
 }
