@@ -389,6 +389,105 @@ fn renewed_certificate_is_used_and_a_half_written_one_is_not() {
     assert_eq!(failures, 1, "the admin port should share the listener's key store, and not load it again");
 }
 
+/// Sets keys of broker 1 with IncrementalAlterConfigs. Returns the error code and the message.
+fn set_on_broker(client: &mut TlsClient, settings: &[(&str, &str)], validate_only: bool) -> (ErrorCode, String) {
+    use dohle::kafka_wire::messages::incremental_alter_configs::*;
+    let configs = settings.iter().map(|&(name, value)| AlterableConfig {
+        name: name.to_owned().into(),
+        value: Some(value.to_owned().into()),
+        ..Default::default()
+    });
+    let configs = configs.collect();
+    let resource = AlterConfigsResource { resource_type: 4, resource_name: "1".into(), configs, ..Default::default() };
+    let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only, ..Default::default() };
+    let result = client.call(1, &request).unwrap().responses.remove(0);
+    (result.error_code, result.error_message.as_deref().unwrap_or_default().to_owned())
+}
+
+/// Replaces the settings of broker 1 with one key, using the older AlterConfigs. Returns the error code.
+fn replace_on_broker(client: &mut TlsClient, (name, value): (&str, &str)) -> ErrorCode {
+    use dohle::kafka_wire::messages::alter_configs::*;
+    let value = Some(value.to_owned().into());
+    let configs = vec![AlterableConfig { name: name.to_owned().into(), value, ..Default::default() }];
+    let resource = AlterConfigsResource { resource_type: 4, resource_name: "1".into(), configs, ..Default::default() };
+    let request = AlterConfigsRequest { resources: vec![resource], ..Default::default() };
+    client.call(2, &request).unwrap().responses[0].error_code
+}
+
+#[test]
+fn setting_the_current_path_of_a_store_reloads_it_before_the_response() {
+    const PATH: (&str, &str) = ("listener.name.ssl.ssl.keystore.location", "broker.pem");
+    const PASSWORD: (&str, &str) = ("listener.name.ssl.ssl.keystore.password", "do-not-store-this");
+    let setup = Setup::new();
+    setup.ca.issue("operator").write(Path::new(&setup.path("operator.pem")));
+    setup.ca.issue("broker").write(Path::new(&setup.path("admin.pem")));
+    let settings = [
+        KEY_STORE,
+        "listener.name.admin.ssl.keystore.location=admin.pem",
+        "ssl.truststore.location=ca.pem",
+        "ssl.client.auth=requested",
+        "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
+        "super.users=User:CN=operator",
+    ];
+    let node = setup.start(&["SSL"], &settings);
+    let config = setup.client(Some("operator.pem"));
+    let presented_at = |address: &str| {
+        let mut stream = TlsClient::connect(address, &config).0;
+        stream.conn.complete_io(&mut stream.sock).unwrap();
+        stream.conn.peer_certificates().unwrap()[0].to_vec()
+    };
+    let presented = || presented_at(&node.kafka[0]);
+    let renew = |file: &str| {
+        let renewed = setup.ca.issue("broker");
+        renewed.write(Path::new(&setup.path(file)));
+        renewed.certificate_der
+    };
+    let mut operator = TlsClient::connect(&node.kafka[0], &config);
+
+    // The periodic reload may pick up one of these certificates, so each check is repeated with another one.
+    let assert_no_reload = |client: &mut TlsClient, settings: &[(&str, &str)], validate_only: bool, code: ErrorCode| {
+        let is_reloaded = || {
+            let renewed = renew("broker.pem");
+            let (found, message) = set_on_broker(client, settings, validate_only);
+            assert_eq!(found, code, "{message}");
+            assert!(!message.contains(PASSWORD.1), "{message}");
+            presented() == renewed
+        };
+        poll_until("the request reloads nothing", is_reloaded, |is_reloaded| !*is_reloaded);
+    };
+    assert_no_reload(&mut operator, &[PATH], true, ErrorCode::None);
+    let mut anonymous = TlsClient::connect(&node.kafka[0], &setup.client(None));
+    assert_no_reload(&mut anonymous, &[PATH], false, ErrorCode::ClusterAuthorizationFailed);
+    assert_no_reload(&mut operator, &[(PATH.0, "admin.pem")], false, ErrorCode::InvalidConfig);
+    let (code, message) = set_on_broker(&mut operator, &[PATH, PASSWORD], false);
+    assert!(code.is_error() && !message.contains(PASSWORD.1), "{message}");
+    assert_no_reload(&mut operator, &[PATH, PASSWORD], false, code);
+
+    // The controller rejects every `ssl.*` value for this broker, so a success also shows that none was stored.
+    for setting in [PATH, ("ssl.keystore.location", "broker.pem"), ("ssl.truststore.location", "ca.pem")] {
+        let renewed = renew("broker.pem");
+        let (code, message) = set_on_broker(&mut operator, &[setting], false);
+        assert_eq!(code, ErrorCode::None, "{message}");
+        assert_eq!(presented(), renewed, "{setting:?}");
+    }
+    let renewed = renew("admin.pem");
+    let admin_path = ("listener.name.admin.ssl.keystore.location", "admin.pem");
+    assert_eq!(set_on_broker(&mut operator, &[admin_path], false).0, ErrorCode::None);
+    assert_eq!(presented_at(&node.admin), renewed);
+    let renewed = renew("broker.pem");
+    assert_eq!(replace_on_broker(&mut operator, PATH), ErrorCode::None);
+    assert_eq!(presented(), renewed);
+
+    std::fs::write(setup.path("broker.pem"), setup.ca.issue("broker").key_pem).unwrap();
+    for validate_only in [true, false] {
+        let (code, message) = set_on_broker(&mut operator, &[PATH], validate_only);
+        assert_eq!(code, ErrorCode::InvalidConfig, "{message}");
+        assert!(message.contains("keeps its previous certificates") && message.contains("broker.pem"), "{message}");
+        assert_eq!(presented(), renewed);
+    }
+    assert!(!node.server.log().iter().any(|line| line.contains(PASSWORD.1)), "the log should hide the password");
+}
+
 #[test]
 fn expired_certificate_is_a_finding() {
     let setup = Setup::new();
