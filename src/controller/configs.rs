@@ -142,7 +142,8 @@ fn new_values(draft: &Draft<'_>, scope: &ConfigScope, resource: &ConfigAlteratio
         if value.is_some() && (key.starts_with("ssl.") || key.contains(".ssl.")) && uses_tls(draft, scope) {
             return Err(RejectionCode::InvalidConfig.because(format!(
                 "Cannot update {key} dynamically; replace the certificate files, which the broker reloads by itself, \
-                 or change its configuration and restart it"
+                 or change its configuration and restart it. To reload a file at once, set its path to the current \
+                 value in a Kafka request to that broker, for example with kafka-configs"
             )));
         }
     }

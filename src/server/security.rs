@@ -3,7 +3,7 @@
 //! The ports only read this state. The task in `node/security.rs` updates it from the secret file and the metadata.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
@@ -21,6 +21,7 @@ use crate::security::Principal;
 use crate::security::login::{Login, UnusableName};
 use crate::security::secret::ClusterSecret;
 use crate::telemetry::Exposition;
+use crate::tls::ServerTls;
 
 /// A node's security state. Clones share it.
 #[derive(Clone)]
@@ -37,6 +38,8 @@ pub struct NodeSecurity {
     pub secret_file: PathBuf,
     /// The TLS keys for connections between nodes, and whether those connections must use TLS.
     pub peers: PeerTls,
+    /// The listener name and the TLS configuration of the admin port, so that a Kafka request can reload its stores.
+    pub(crate) admin_tls: Arc<OnceLock<(String, ServerTls)>>,
     pub authorizer: NodeAuthorizer,
     pub logins: Logins,
     pub audit: AuditLog,
@@ -71,6 +74,7 @@ impl NodeSecurity {
             secret: updates.secret.subscribe(),
             secret_file: PathBuf::new(),
             peers: PeerTls::default(),
+            admin_tls: Arc::default(),
             authorizer: NodeAuthorizer::new(settings, updates.stage.subscribe(), audit.clone()),
             logins: Logins::new(world, settings),
             audit,

@@ -2,6 +2,7 @@
 //!
 //! The files are reread and compared periodically, because file notifications miss the symlink swaps of Kubernetes. The
 //! old configuration stays in use until the new files are stable and valid. Open connections are never affected.
+//! An operator can also ask for a reload, which does not wait for the files to be stable.
 
 use std::io;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use super::provider::{TlsError, provider};
 use super::stores::{StoreFiles, TlsSettings};
 use crate::base::World;
 use crate::base::clock::WallMillis;
-use crate::base::executor::Task;
+use crate::base::executor::{Task, Worker};
 use crate::config::listener::Protocol;
 use crate::config::{ResolvedConfig, Value};
 use crate::security::Principal;
@@ -43,8 +44,18 @@ const WARNING_DAYS: [i64; 4] = [0, 1, 7, 30];
 #[derive(Clone)]
 pub struct ServerTls {
     source: Arc<Source>,
-    _reloader: Option<Arc<Task>>,
+    reloader: Reloader,
+    _watcher: Option<Arc<Task>>,
     current: watch::Receiver<Loaded>,
+}
+
+/// Replaces a listener's configuration. Each reload reads the files and publishes the result in one job of the worker,
+/// so that an earlier reload cannot overwrite a later one.
+#[derive(Clone)]
+struct Reloader {
+    source: Arc<Source>,
+    worker: Arc<dyn Worker>,
+    current: watch::Sender<Loaded>,
 }
 
 /// The inputs for building a listener's TLS configuration, except the contents of its key store and trust store.
@@ -99,9 +110,27 @@ impl ServerTls {
         let loaded = files.and_then(|files| source.load(files)).map_err(in_listener)?;
         let has_stores = loaded.validity.is_some() || loaded.files.trust_store.is_some();
         let (sender, current) = watch::channel(loaded);
-        let reload = || source.world.executor.spawn_essential("tls.reload", Box::pin(reload(source.clone(), sender)));
-        let reloader = has_stores.then(reload).map(Arc::new);
-        Ok(Self { source, _reloader: reloader, current })
+        let executor = &source.world.executor;
+        let reloader = Reloader { source: source.clone(), worker: executor.worker("tls-reload"), current: sender };
+        let spawn_watcher = || executor.spawn_essential("tls.reload", Box::pin(reloader.clone().watch_files()));
+        let watcher = has_stores.then(spawn_watcher).map(Arc::new);
+        Ok(Self { source, reloader, _watcher: watcher, current })
+    }
+
+    /// Checks that a reload of the key store and trust store would succeed, without changing the configuration.
+    pub(crate) async fn check_stores(&self) -> Result<(), TlsError> {
+        let source = self.source.clone();
+        let previous = self.current.borrow().files.clone();
+        let check = move || -> Result<(), TlsError> {
+            let files = source.settings.read_files(&*source.world.disk)?;
+            if files == previous { Ok(()) } else { source.load_replacement(files, &previous).map(drop) }
+        };
+        self.reloader.worker.call(check).await
+    }
+
+    /// Reloads the key store and trust store now. If this fails, the previous configuration stays in use.
+    pub(crate) async fn reload_stores(&self) -> Result<(), TlsError> {
+        self.reloader.reload(None).await
     }
 
     /// Returns the configuration for a new connection.
@@ -205,49 +234,63 @@ impl Source {
     }
 }
 
-async fn reload(source: Arc<Source>, current: watch::Sender<Loaded>) {
-    let worker = source.world.executor.worker("tls-reload");
-    let listener = &source.listener;
-    let read_files = || {
-        let source = source.clone();
-        worker.call(move || source.settings.read_files(&*source.world.disk))
-    };
-    let mut last_warning = None;
-    let mut last_error = None;
-    loop {
-        let (previous, validity) = {
-            let current = current.borrow();
-            (current.files.clone(), current.validity)
-        };
-        if let Some((_, expiry)) = validity {
-            source.warn_about_expiry(expiry, &mut last_warning);
-        }
-        sleep(TLS_RELOAD_INTERVAL).await;
-        let files = read_files().await;
-        if files.as_ref() == Ok(&previous) {
-            last_error = None;
-            continue;
-        }
-        // A file that is still being written can look valid, for example if it lacks only its last certificate.
-        sleep(TLS_RELOAD_SETTLE_TIME).await;
-        if read_files().await != files {
-            continue;
-        }
-        let loader = source.clone();
-        match worker.call(move || loader.load_replacement(files?, &previous)).await {
-            Ok(loaded) => {
-                current.send_replace(loaded);
+impl Reloader {
+    /// Reloads the files whenever they have changed, and warns about a certificate that expires.
+    async fn watch_files(self) {
+        let listener = &self.source.listener;
+        let mut last_warning = None;
+        let mut last_error = None;
+        loop {
+            let validity = self.current.borrow().validity;
+            if let Some((_, expiry)) = validity {
+                self.source.warn_about_expiry(expiry, &mut last_warning);
+            }
+            sleep(TLS_RELOAD_INTERVAL).await;
+            let source = self.source.clone();
+            let files = self.worker.call(move || source.settings.read_files(&*source.world.disk)).await;
+            if files.as_ref().is_ok_and(|files| *files == self.current.borrow().files) {
                 last_error = None;
-                info!(event = "tls.reloaded", listener, "reloaded the listener's certificates");
+                continue;
             }
-            Err(error) => {
-                source.failed_reloads.fetch_add(1, Ordering::Relaxed);
-                if last_error.replace(error.clone()).as_ref() != Some(&error) {
-                    let TlsError { problem, hint } = error;
-                    warn!(event = "tls.reload_failed", listener, problem, hint, "kept the previous certificates");
-                }
+
+            // A file that is still being written can look valid, for example if it lacks only its last certificate.
+            sleep(TLS_RELOAD_SETTLE_TIME).await;
+            let Err(error) = self.reload(Some(files)).await else {
+                last_error = None;
+                continue;
+            };
+            if last_error.replace(error.clone()).as_ref() != Some(&error) {
+                let TlsError { problem, hint } = error;
+                warn!(event = "tls.reload_failed", listener, problem, hint, "kept the previous certificates");
             }
         }
+    }
+
+    /// Reads the files, and uses them if they have changed. If `expected` is the result of an earlier read, does
+    /// nothing unless this read has the same result.
+    async fn reload(&self, expected: Option<Result<StoreFiles, TlsError>>) -> Result<(), TlsError> {
+        let source = self.source.clone();
+        let current = self.current.clone();
+        let replace = move || -> Result<bool, TlsError> {
+            let files = source.settings.read_files(&*source.world.disk);
+            let previous = current.borrow().files.clone();
+            if expected.is_some_and(|expected| expected != files) || files.as_ref() == Ok(&previous) {
+                return Ok(false);
+            }
+            current.send_replace(source.load_replacement(files?, &previous)?);
+            Ok(true)
+        };
+        let outcome = self.worker.call(replace).await;
+        let listener = &self.source.listener;
+        match outcome {
+            Ok(true) => info!(event = "tls.reloaded", listener, "reloaded the listener's certificates"),
+            Ok(false) => {}
+            Err(error) => {
+                self.source.failed_reloads.fetch_add(1, Ordering::Relaxed);
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -119,6 +119,7 @@ impl AdminGate {
             && (is_set("ssl.truststore.location") || is_set("ssl.truststore.certificates"));
         let protocol = if inherits_client_auth { Protocol::Ssl } else { Protocol::SaslSsl };
         let tls = ServerTls::new(world, settings, ADMIN_LISTENER, protocol, security.certificate.clone(), kafka_tls)?;
+        security.admin_tls.get_or_init(|| (ADMIN_LISTENER.to_owned(), tls.clone()));
         let mut token = [0; 32];
         world.entropy.fill(&mut token);
         let delay_ms = settings.number(key!("connection.failed.authentication.delay.ms"));

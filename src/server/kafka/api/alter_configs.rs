@@ -5,16 +5,17 @@
 //!
 //! Topics and groups are identified by name, a broker by its id, and all brokers by an empty name. A group's settings
 //! can be changed before the group exists. Any broker accepts a change; the active controller validates it against the
-//! table of keys and appends it to the metadata log. Only log levels are changed locally (`loggers.rs`). Client metrics
-//! configuration is not supported.
+//! table of keys and appends it to the metadata log. Only the broker that a change names can set its log level
+//! (`loggers.rs`) or reload its certificates (`tls_stores.rs`). Client metrics configuration is not supported.
 //!
 //! Errors (per resource, which is then left unchanged):
 //! - INVALID_REQUEST for a duplicate resource, a missing value, or an invalid name, operation or broker setting.
 //! - INVALID_CONFIG for an invalid topic or group setting, or an append to a key that is not a list.
+//! - INVALID_CONFIG for a new `ssl.*` value on a broker that uses TLS, or a store that cannot be reloaded.
 //! - TOPIC_AUTHORIZATION_FAILED if the client sets a group's dead-letter topic or turns on the copying of records, but
 //!   may not write to that topic.
 //! - UNKNOWN_TOPIC_OR_PARTITION, BROKER_ID_NOT_REGISTERED.
-//! - REQUEST_TIMED_OUT if no controller is active.
+//! - REQUEST_TIMED_OUT if no controller is active, or if reading a store takes too long.
 
 use std::rc::Rc;
 
@@ -34,6 +35,7 @@ use crate::metadata::configs::{
 use crate::server::kafka::auth::{Authorized, Operation, Permission, Resource};
 use crate::server::kafka::configs::loggers;
 use crate::server::kafka::configs::lookup::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, type_name};
+use crate::server::kafka::configs::tls_stores::StoreReload;
 use crate::server::kafka::limits::ALTER_CONFIGS_TIMEOUT;
 use crate::server::kafka::request::api_error;
 use crate::server::kafka::request::api_error::{ApiError, error_fields};
@@ -148,7 +150,23 @@ async fn submit(
     validate_only: bool,
 ) -> Vec<Result<(), ApiError>> {
     let (parsed, authorized) = context.authorize(parsed, resource);
-    let parsed: Vec<_> = parsed.into_iter().map(|alteration| record_dead_letter_writer(context, alteration?)).collect();
+    let mut parsed: Vec<_> =
+        parsed.into_iter().map(|alteration| record_dead_letter_writer(context, alteration?)).collect();
+
+    // A change that fails must have no effect. Stores are therefore checked before the controller gets the rest of the
+    // change, and reloaded only after it has accepted the rest and confirmed that the client's ACLs are current.
+    let this_broker = ConfigTarget::Node(context.listener_context().node());
+    let own_index = parsed.iter().position(|it| it.as_ref().is_ok_and(|alteration| alteration.target == this_broker));
+    let mut reload = StoreReload::default();
+    if let Some(index) = own_index
+        && let Ok(alteration) = &mut parsed[index]
+    {
+        reload = StoreReload::extract(context.listener_context(), &mut alteration.operations);
+        if let Err(error) = reload.check().await {
+            parsed[index] = Err(error);
+        }
+    }
+
     let resources: Vec<ConfigAlteration> = parsed.iter().flatten().cloned().collect();
     let results = if resources.is_empty() {
         Ok(Vec::new())
@@ -161,7 +179,16 @@ async fn submit(
         }
     };
     let altered = api_error::merge_results(parsed, results);
-    altered.map(|altered| altered.and_then(|it| it.outcome.map_err(|rejection| ApiError::from(&rejection)))).collect()
+    let mut outcomes: Vec<Result<(), ApiError>> = altered
+        .map(|altered| altered.and_then(|it| it.outcome.map_err(|rejection| ApiError::from(&rejection))))
+        .collect();
+    if let Some(index) = own_index
+        && !validate_only
+        && outcomes[index].is_ok()
+    {
+        outcomes[index] = reload.apply().await;
+    }
+    outcomes
 }
 
 /// If a change sets a group's dead-letter topic or turns on the copying of records, checks that the client may write to

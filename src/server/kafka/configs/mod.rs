@@ -2,3 +2,4 @@
 
 pub(crate) mod loggers;
 pub(crate) mod lookup;
+pub(crate) mod tls_stores;
