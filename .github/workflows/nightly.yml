@@ -18,8 +18,8 @@ jobs:
       fail-fast: false
       matrix:
         job:
-          [sim, mutants, fuzz, chaos, cost, neighbour, clients, librdkafka, flink, mirror, tiering, kubernetes,
-           advisories]
+          [sim, mutants, fuzz, chaos, cost, neighbour, clients, librdkafka, flink, mirror, streams, tiering,
+           kubernetes, advisories]
     env:
       RUSTUP_TOOLCHAIN: "1.95"
     steps:

@@ -70,6 +70,8 @@ main_class() {
         kafka-server-start) echo kafka.Kafka ;;
         kafka-share-groups) echo $tools.consumer.group.ShareGroupCommand ;;
         kafka-storage) echo kafka.tools.StorageTool ;;
+        kafka-streams-application-reset) echo $tools.StreamsResetter ;;
+        kafka-streams-groups) echo $tools.streams.StreamsGroupCommand ;;
         kafka-topics) echo $tools.TopicCommand ;;
         kafka-transactions) echo $tools.TransactionsCommand ;;
         kafka-verifiable-producer) echo $tools.VerifiableProducer ;;

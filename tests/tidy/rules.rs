@@ -114,6 +114,11 @@ const EXEMPTIONS: &[Exemption] = &[
         word: "#[ignore",
         reason: "`.ci/nightly mirror` runs this test",
     },
+    Exemption {
+        path: "tests/it/clients/streams_application.rs",
+        word: "#[ignore",
+        reason: "`.ci/nightly streams` runs this test",
+    },
     Exemption { path: "tests/it/security/rotation.rs", word: "sleep(", reason: "paces a producer" },
     Exemption { path: "tests/it/quorum.rs", word: "sleep(", reason: "the injected fault is a stalled thread" },
     Exemption { path: "tests/it/feed.rs", word: "sleep(", reason: "the injected fault is a slow controller" },

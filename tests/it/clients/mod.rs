@@ -17,6 +17,7 @@
 //! - `tiering/`: tiered storage, with a directory or an S3 server as the store.
 //! - `security.rs`: every client over TLS and SASL, and Kafka's tools for users, ACLs and quotas.
 //! - `share_groups.rs`: Kafka's share consumer and its tools for share groups.
+//! - `streams_application.rs`: Kafka Streams in a streams group, and Kafka's tools for such groups.
 //! - `console.rs`: the web console in a browser.
 //! - `tour.rs`: the commands shown in the README and the getting-started page.
 //! - `first_programs.rs`: the Java, Python and Go programs and test suites shown in the documents.
@@ -52,6 +53,7 @@ mod rollouts;
 mod security;
 mod share_groups;
 mod storage_faults;
+mod streams_application;
 mod tiering;
 pub mod tools;
 mod topic_replacement;
