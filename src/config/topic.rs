@@ -1,7 +1,7 @@
 //! Topic keys. If a topic does not set a key, the value comes from the corresponding server key.
 
-use super::key::{Constraint, DAY, GIB, HOUR, Key, LONG_MAX, MIB, MINUTE, Scope};
-use super::key::{boolean, double, int, list, long, scaled_synonym, scoped, synonym, text};
+use super::key::{Constraint, DAY, GIB, HOUR, Key, LONG_MAX, MIB, MINUTE, Scope, ValueType};
+use super::key::{boolean, double, int, list, long, scaled_synonym, scoped, synonym, text, unset};
 use crate::base::limits::MAX_BATCH_BYTES;
 
 pub(super) const DURABILITY: &[&str] = &["replicated", "interval", "fsync"];
@@ -85,6 +85,10 @@ pub(super) const KEYS: &[Key] = &scoped(
             .at_least(MIB)
             .inherits(&[synonym("log.segment.bytes")])
             .doc("Size at which a log segment is rolled. The default of a tiered topic is 128 MiB."),
+        unset("internal.segment.bytes", ValueType::Int).doc(
+            "Size at which a log segment is rolled, in place of segment.bytes. It is meant for tests and has no \
+             minimum, but rolls of segments under 1 MiB are limited to one per second after the first 16.",
+        ),
         long("segment.ms", 7 * DAY)
             .at_least(1)
             .inherits(&[synonym("log.roll.ms"), scaled_synonym("log.roll.hours", HOUR)])

@@ -550,6 +550,9 @@ impl Log {
 pub struct LogOptions {
     /// `segment.bytes`: the maximum size of a segment file.
     pub segment_bytes: u32,
+    /// `internal.segment.bytes`, or `u32::MAX` if it is not set. It has no minimum, so it only requests a roll, which
+    /// `roll_allowance.rs` can postpone. It does not limit the size of an append.
+    pub internal_segment_bytes: u32,
     /// `segment.ms`: the age at which a segment is closed and a new one is started.
     pub segment_ms: i64,
     /// `segment.jitter.ms`: the maximum jitter subtracted from `segment.ms` for each segment.
@@ -575,6 +578,7 @@ impl Default for LogOptions {
     fn default() -> Self {
         Self {
             segment_bytes: 1 << 30,
+            internal_segment_bytes: u32::MAX,
             segment_ms: 7 * 24 * 3_600_000,
             segment_jitter_ms: 0,
             index_interval_bytes: 4096,

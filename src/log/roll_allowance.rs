@@ -1,9 +1,10 @@
 //! Limits how often a log rolls a small segment.
 //!
 //! A roll creates files and writes a snapshot of all producers, on the thread that appends. Clients choose
-//! `segment.ms`, `segment.index.bytes` and the timestamps of their records, and could make every append roll. The
-//! number of rolls is therefore bounded by the bytes written and by the broker's own clock: a roll is *early* if those
-//! values demand it for a small segment, and early rolls take from an allowance that refills with time.
+//! `segment.ms`, `segment.index.bytes`, `internal.segment.bytes` and the timestamps of their records, and could make
+//! every append roll. The number of rolls is therefore bounded by the bytes written and by the broker's own clock: a
+//! roll is *early* if those values demand it for a small segment, and early rolls take from an allowance that refills
+//! with time.
 //!
 //! A log without allowance keeps appending to its active segment. That is safe, because indexes have no fixed size,
 //! and retention and compaction go by the timestamps that a segment really contains.

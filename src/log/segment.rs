@@ -152,7 +152,8 @@ impl Segment {
 
         // These rolls are never postponed, and a client cannot cause them cheaply. `segment.bytes` is at least
         // 1 MiB, and an overflow takes 2^31 records or bytes, because the leader verifies an implausible record count.
-        let full = self.size + summary.bytes > u64::from(options.segment_bytes).min(i32::MAX as u64);
+        let new_size = self.size + summary.bytes;
+        let full = new_size > u64::from(options.segment_bytes).min(i32::MAX as u64);
         let overflows = summary.last_offset.0 - self.base.0 > i64::from(i32::MAX);
         if full || overflows {
             return Ok(RollVerdict::Roll);
@@ -160,7 +161,8 @@ impl Segment {
 
         let indexes_full = self.offsets.bytes() + OffsetEntry::SIZE > options.max_index_bytes as usize
             || self.times.bytes() + 2 * TimeEntry::SIZE > options.max_index_bytes as usize;
-        if !indexes_full && !self.is_too_old(dir, summary, options, now)? {
+        let exceeds_internal_size = new_size > u64::from(options.internal_segment_bytes);
+        if !indexes_full && !exceeds_internal_size && !self.is_too_old(dir, summary, options, now)? {
             return Ok(RollVerdict::Keep);
         }
         Ok(if self.size < SMALL_SEGMENT_BYTES { RollVerdict::RollEarly } else { RollVerdict::Roll })

@@ -81,9 +81,13 @@ pub struct CleanupPolicy {
 impl TopicSettings {
     pub(crate) fn resolve(topic: TopicId, image: &Image, me: NodeId, node: &ResolvedConfig) -> Self {
         let lookup = TopicConfigLookup { topic, image, me, node };
+        let internal_segment_bytes = lookup.internal_segment_bytes();
+        let segment_bytes = u32::try_from(lookup.segment_bytes()).unwrap_or(u32::MAX);
         Self {
             log: LogOptions {
-                segment_bytes: lookup.segment_bytes().try_into().unwrap_or(u32::MAX),
+                // The internal setting may only raise this limit, because rolls at this size are never postponed.
+                segment_bytes: segment_bytes.max(internal_segment_bytes.unwrap_or(0)),
+                internal_segment_bytes: internal_segment_bytes.unwrap_or(u32::MAX),
                 segment_ms: lookup.segment_ms(),
                 segment_jitter_ms: lookup.number(key!("segment.jitter.ms")),
                 index_interval_bytes: lookup.number(key!("index.interval.bytes")).try_into().unwrap_or(u32::MAX),
@@ -205,6 +209,14 @@ impl TopicConfigLookup<'_> {
             return TIERED_SEGMENT_BYTES;
         }
         self.number(key!("segment.bytes"))
+    }
+
+    /// Returns `internal.segment.bytes`, if the topic sets it. Kafka accepts negative values, which act as 0.
+    fn internal_segment_bytes(&self) -> Option<u32> {
+        match self.value::<i64>(key!("internal.segment.bytes")) {
+            Value::Integer(bytes) => Some(u32::try_from(bytes).unwrap_or(0)),
+            _ => None,
+        }
     }
 
     /// Returns the default for a topic that is not tiered, whose other settings for tiering have no effect.
@@ -354,6 +366,18 @@ mod tests {
         let limited = resolve("log.local.retention.bytes=7", &[enable, ("local.retention.ms", "-1")]);
         assert_eq!(limited.tiering.local, Retention { ms: None, bytes: Some(7) });
         assert_eq!(resolve("log.segment.bytes=1073741824", &[enable]).log.segment_bytes, 1 << 30);
+    }
+
+    #[test]
+    fn internal_segment_bytes_never_lowers_the_size_that_forces_a_roll() {
+        let sizes = |own: &[(&'static str, &'static str)]| {
+            let log = resolve("log.segment.bytes=2000000", own).log;
+            (log.segment_bytes, log.internal_segment_bytes)
+        };
+        assert_eq!(sizes(&[]), (2_000_000, u32::MAX));
+        assert_eq!(sizes(&[("internal.segment.bytes", "2000")]), (2_000_000, 2_000));
+        assert_eq!(sizes(&[("internal.segment.bytes", "-1")]), (2_000_000, 0));
+        assert_eq!(sizes(&[("internal.segment.bytes", "3000000")]), (3_000_000, 3_000_000));
     }
 
     #[test]

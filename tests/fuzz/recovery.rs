@@ -42,6 +42,7 @@ const FILE_TYPES: [&str; 8] =
 /// Log options with tiny segments, so that a few batches span several segments. No batches are cached in memory.
 const OPTIONS: LogOptions = LogOptions {
     segment_bytes: 400,
+    internal_segment_bytes: u32::MAX,
     segment_ms: i64::MAX,
     segment_jitter_ms: 0,
     index_interval_bytes: 50,

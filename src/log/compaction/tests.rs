@@ -18,6 +18,7 @@ use crate::record::{Batch, BatchBuilder, Codec, DecodedBatch, EndTxnMarker, TxnO
 const DIR: &str = "/log/topic-0";
 const OPTIONS: LogOptions = LogOptions {
     segment_bytes: 700,
+    internal_segment_bytes: u32::MAX,
     segment_ms: i64::MAX,
     segment_jitter_ms: 0,
     index_interval_bytes: 200,

@@ -33,6 +33,7 @@ const MAX_CRASH_POINTS: usize = 200;
 
 const OPTIONS: LogOptions = LogOptions {
     segment_bytes: 900,
+    internal_segment_bytes: u32::MAX,
     segment_ms: i64::MAX,
     segment_jitter_ms: 0,
     index_interval_bytes: 150,

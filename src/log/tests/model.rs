@@ -23,6 +23,7 @@ const DIR: &str = "/log/topic-0";
 /// Limits small enough that a few hundred batches roll segments, add index entries and overflow the tail cache.
 const OPTIONS: LogOptions = LogOptions {
     segment_bytes: 3000,
+    internal_segment_bytes: u32::MAX,
     segment_ms: 1_000_000,
     segment_jitter_ms: 0,
     index_interval_bytes: 200,

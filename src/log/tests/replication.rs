@@ -17,6 +17,7 @@ use crate::record::{Batch, BatchBuilder};
 
 const OPTIONS: LogOptions = LogOptions {
     segment_bytes: 400,
+    internal_segment_bytes: u32::MAX,
     segment_ms: i64::MAX,
     segment_jitter_ms: 0,
     index_interval_bytes: 200,

@@ -58,6 +58,11 @@ fn describe_configs_returns_every_kafka_key() {
     assert_eq!(node_id.value.as_deref(), Some("1"), "an automatically assigned node id should be described");
     let factor = described[0].1.iter().find(|ours| ours.name == *"default.replication.factor").unwrap();
     assert_eq!(factor.value.as_deref(), Some("1"), "the default should not exceed the number of brokers");
+
+    let internal = "internal.segment.bytes";
+    assert!(described[1].1.iter().all(|ours| ours.name != *internal), "an unset internal key should be omitted");
+    assert_eq!(alter(&mut wire, vec![change(TOPIC, "t", &[(internal, SET, Some("2000"))])]), [ErrorCode::None]);
+    assert_eq!(value(&describe(&mut wire, TOPIC, "t"), internal).0, Some("2000"));
 }
 
 /// Returns the ids of the consumer groups that have group-level configs, according to ListConfigResources.

@@ -25,7 +25,8 @@ fn early_rolls_are_limited_by_the_brokers_clock() {
     let tiny_index = LogOptions { max_index_bytes: 4, ..LogOptions::default() };
     let dense_index = LogOptions { max_index_bytes: 36, index_interval_bytes: 0, ..LogOptions::default() };
     let short_age = LogOptions { segment_ms: 1, ..LogOptions::default() };
-    for options in [tiny_index, dense_index, short_age] {
+    let tiny_size = LogOptions { internal_segment_bytes: 0, segment_ms: i64::MAX, ..LogOptions::default() };
+    for options in [tiny_index, dense_index, short_age, tiny_size] {
         let (_, mut log) = create_on_new_disk(options);
         let mut rolls_at = |ms: i64| count_rolls(&mut log, WallMillis(NOW.0 + ms));
         assert_eq!(rolls_at(0), BURST, "{options:?}");
@@ -55,6 +56,13 @@ fn a_large_segment_rolls_without_the_allowance() {
     let large = batch(1 << 19);
     let rolled = [(); 3].map(|()| append(&mut log, large.clone()).rolled);
     assert_eq!(rolled, [false, false, true]);
+}
+
+#[test]
+fn a_segment_rolls_before_it_exceeds_the_internal_size() {
+    let (_, mut log) = create_on_new_disk(LogOptions { internal_segment_bytes: 2_000, ..LogOptions::default() });
+    let rolled = [1_000, 1_000, 100, 1 << 19, 100].map(|size| append(&mut log, batch(size)).rolled);
+    assert_eq!(rolled, [false, false, true, true, true]);
 }
 
 #[test]

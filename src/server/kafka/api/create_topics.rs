@@ -36,14 +36,15 @@ use crate::server::kafka::request::fields::find_duplicates;
 /// The name of Kafka's metadata log, which some Kafka tools treat as a topic.
 pub(super) const METADATA_TOPIC: &str = "__cluster_metadata";
 
-/// The topic configuration keys that exist in Dohle but not in Kafka 4.3.
-const DOHLE_ONLY_KEYS: [&str; 6] = [
+/// The topic configuration keys that Kafka 4.3 does not have, or lists only if they are set.
+const UNLISTED_KEYS: [&str; 7] = [
     "compression.validation.enable",
     "dohle.key.schema.validation",
     "dohle.remote.roll.ms",
     "dohle.value.schema.validation",
     "durability",
     "errors.deadletterqueue.group.enable",
+    "internal.segment.bytes",
 ];
 
 /// The number of a request's topics whose settings are listed, which takes kilobytes for each. Kafka rejects a request
@@ -232,9 +233,9 @@ fn list_configs(
         let value = Some(value.to_string().into());
         CreatableTopicConfigs { name, value, config_source: source as i8, ..Default::default() }
     };
-    // Omit Dohle-only keys that have their default, because some Kafka tools look up every key in their own table.
+    // Omit unlisted keys that have their default, because some Kafka tools look up every key in their own table.
     let is_listed = |it: &CreatableTopicConfigs| {
-        it.config_source != ConfigSource::Default as i8 || !DOHLE_ONLY_KEYS.contains(&&*it.name)
+        it.config_source != ConfigSource::Default as i8 || !UNLISTED_KEYS.contains(&&*it.name)
     };
     // Filtering afterwards avoids the spare capacity of a vector that has grown, which a response has for each topic.
     let mut configs: Vec<_> = keys.into_iter().map(config).collect();

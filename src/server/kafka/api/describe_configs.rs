@@ -1,7 +1,8 @@
 //! DescribeConfigs (32), versions 1-4. Returns topic, broker and group settings, with each value's source.
 //!
-//! Topics, groups and brokers list every key in their configuration table, and a group need not exist. A broker
-//! describes only itself. The empty broker name means the cluster-wide default and lists only keys that are set.
+//! Topics, groups and brokers list every key in their configuration table, except that a topic omits keys without a
+//! value. A group need not exist. A broker describes only itself. The empty broker name means the cluster-wide default
+//! and lists only keys that are set.
 //! Passwords are hidden. Synonyms list every source of a value, highest precedence first. Client metrics have no keys,
 //! and broker loggers are handled in `loggers.rs`. A duplicate resource is described once.
 //!
@@ -235,7 +236,10 @@ impl ConfigDescriber<'_> {
         let replicas = topic.partitions().next().map_or(0, |(_, partition)| partition.original_replicas().count());
         let values = self.context.config_lookup(&self.view);
         let keys = table::topic().iter().filter(|key| is_requested(key.name));
-        Ok(self.build_entries(keys, |key| values.for_topic(Some(id), replicas, key)))
+        let mut entries = self.build_entries(keys, |key| values.for_topic(Some(id), replicas, key));
+        // Only Kafka's internal topic keys have no default, and Kafka lists those only if they are set.
+        entries.retain(|entry| entry.sources.iter().any(|source| source.value != Value::Unset));
+        Ok(entries)
     }
 
     fn broker_entries(&self, name: &Text) -> Result<Vec<ConfigEntry>, ApiError> {
@@ -410,7 +414,8 @@ mod tests {
 
     #[test]
     fn thirty_thousand_topics_fit_without_synonyms_and_documentation() {
-        let configs = table::topic().iter().map(|key| DescribeConfigsResourceResult {
+        let listed = table::topic().iter().filter(|key| key.default() != Value::Unset);
+        let configs = listed.map(|key| DescribeConfigsResourceResult {
             name: Text::from_static(key.name),
             value: value(key, &key.default()),
             ..Default::default()

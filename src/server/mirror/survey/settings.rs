@@ -190,6 +190,7 @@ mod tests {
             ("message.timestamp.after.max.ms", "9223372036854775807", BUILT_IN_DEFAULT, copy("9223372036854775807")),
             ("min.insync.replicas", "2", SET_ON_BROKER, Verdict::Skip),
             ("min.insync.replicas", "2", SET_ON_TOPIC, Verdict::Omit("each cluster has its own value")),
+            ("internal.segment.bytes", "2000", SET_ON_TOPIC, Verdict::Omit("each cluster has its own value")),
             ("message.format.version", "3.0-IV1", BUILT_IN_DEFAULT, Verdict::Skip),
             ("message.format.version", "2.8", SET_ON_BROKER, Verdict::Omit("Dohle has no such setting")),
             ("remote.storage.enable", "false", BUILT_IN_DEFAULT, Verdict::Skip),
