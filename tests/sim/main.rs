@@ -12,6 +12,7 @@
 //!     cargo sim --mixed …              Combine all workloads and operator actions at random
 //!     cargo sim --transactions …       Simulate clusters with transactional clients
 //!     cargo sim --queues …             Add share groups, fetches from followers and moves between disks
+//!     cargo sim --streams …            Simulate an exactly-once application in a streams group
 //!     cargo sim --security …           Simulate locked clusters; even seeds lock an open one
 //!     cargo sim --mirror …             Simulate a mirror between two clusters; even seeds force its promotion
 //!     cargo sim --tiered …             Simulate tiered storage; of every 14 seeds, 11 are scripted and 3 are mixed

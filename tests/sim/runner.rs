@@ -36,6 +36,8 @@ enum Suite {
     Transactions,
     /// Like `Transactions`, with a share group, consumers on followers, and moves between log directories.
     Queues,
+    /// Like `Transactions`, with a streams group that processes the records.
+    Streams,
     /// Complete nodes with TLS, logins and changing ACLs. Even seeds start with an open cluster and lock it.
     Security,
     /// Two clusters, of which one mirrors the other and is then promoted.
@@ -91,6 +93,7 @@ impl Suite {
             Self::Cluster => cluster::run(seed, Workload::records(seed.is_multiple_of(4)), trace),
             Self::Transactions => cluster::run(seed, Workload::only(Processing::Transactions), trace),
             Self::Queues => cluster::run(seed, Workload::only(Processing::Queues), trace),
+            Self::Streams => cluster::run(seed, Workload::streams(), trace),
             Self::Security => {
                 let protection = if seed.is_multiple_of(2) { Protection::Conversion } else { Protection::Locked };
                 cluster::run(seed, Workload::secured(protection), trace)
@@ -112,6 +115,7 @@ impl Suite {
             Self::Cluster => cluster::COVERAGE,
             Self::Transactions => cluster::TXN_COVERAGE,
             Self::Queues => cluster::QUEUE_COVERAGE,
+            Self::Streams => cluster::STREAMS_COVERAGE,
             Self::Security => cluster::SECURITY_COVERAGE,
             Self::Mirror => mirror::COVERAGE,
             Self::Tiered => tiered::COVERAGE,
@@ -128,6 +132,7 @@ impl Suite {
             Self::Cluster => "--cluster",
             Self::Transactions => "--transactions",
             Self::Queues => "--queues",
+            Self::Streams => "--streams",
             Self::Security => "--security",
             Self::Mirror => "--mirror",
             Self::Tiered => "--tiered",
@@ -204,6 +209,7 @@ impl Action {
                 "--cluster" => suite = Suite::Cluster,
                 "--transactions" => suite = Suite::Transactions,
                 "--queues" => suite = Suite::Queues,
+                "--streams" => suite = Suite::Streams,
                 "--security" => suite = Suite::Security,
                 "--mirror" => suite = Suite::Mirror,
                 "--tiered" => suite = Suite::Tiered,
@@ -403,6 +409,7 @@ fn quick_sets() -> Vec<SeedSet> {
         SeedSet::first(Suite::Queues, 1, 0),
         SeedSet::first(Suite::Quorum, 1, 1),
         SeedSet::first(Suite::Security, 2, 0),
+        SeedSet::first(Suite::Streams, 1, 0),
         SeedSet::first(Suite::Transactions, 1, 0),
         SeedSet::first(Suite::Tiered, 1, 0),
         SeedSet::first(Suite::Accidents, accidents::COUNT, 1),
@@ -420,6 +427,7 @@ fn sets_with_all_faults() -> Vec<SeedSet> {
         SeedSet::first(Suite::Tiered, 2 * tiered::CYCLE, 2),
         SeedSet::first(Suite::Transactions, 4, 1),
         SeedSet::first(Suite::Queues, 4, 1),
+        SeedSet::first(Suite::Streams, 4, 1),
         SeedSet::first(Suite::Security, 2, 0),
         SeedSet::first(Suite::Quorum, 2, 2),
         SeedSet::first(Suite::Accidents, 2 * accidents::COUNT, 1),
@@ -591,6 +599,7 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::DeadLettersForgotten
         | Mutant::FollowerServesUncommitted
         | Mutant::MovedLogNotSynced => Suite::Queues,
+        Mutant::TaskSharedInProcess | Mutant::ActiveTaskNotAwaited | Mutant::StaleTaskCommitAccepted => Suite::Streams,
         Mutant::UnknownTopicDeleted
         | Mutant::BootstrapIdOmitted
         | Mutant::LastLeaderElected

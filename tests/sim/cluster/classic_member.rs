@@ -30,7 +30,7 @@ impl Member<'_> {
         let joined = self.join(&coordinator).await?;
         let assigned = self.sync(&coordinator, &joined).await?;
         let positions = self.fetch_offsets(&coordinator, &assigned).await?;
-        Ok(GroupSession { coordinator, generation: joined.generation_id, positions })
+        Ok(GroupSession::new(coordinator, joined.generation_id, positions))
     }
 
     /// Sends JoinGroup and waits for the next generation. Retries if the response only assigns a member id (KIP-394).

@@ -16,8 +16,8 @@ use super::groups::{Positions, SESSION_TIMEOUT};
 use super::members::{GROUP, GroupSession, Member, REBALANCE_MS, REQUEST_TIMEOUT, check_code};
 
 /// The member epochs that a heartbeat carries to join or leave the group.
-const JOIN_EPOCH: i32 = 0;
-const LEAVE_EPOCH: i32 = -1;
+pub(super) const JOIN_EPOCH: i32 = 0;
+pub(super) const LEAVE_EPOCH: i32 = -1;
 
 /// The optional fields to include in a heartbeat request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,8 +32,8 @@ enum HeartbeatFields {
 impl Member<'_> {
     /// Joins the group with a new member id. Partitions are assigned in later heartbeats.
     pub async fn join_kip848(&mut self, coordinator: BrokerConnection) -> Result<GroupSession, ClientError> {
-        self.id = format!("seat-{}-{:x}", self.slot, self.rng.next_u64()).as_str().into();
-        let mut session = GroupSession { coordinator, generation: JOIN_EPOCH, positions: Positions::new() };
+        self.id = self.new_id();
+        let mut session = GroupSession::new(coordinator, JOIN_EPOCH, Positions::new());
         self.heartbeat_kip848(&mut session).await?;
         Ok(session)
     }
@@ -87,7 +87,7 @@ impl Member<'_> {
 
     /// Records which partitions this member owns, and checks that no other member owns them. `sent` is the send time of
     /// the last heartbeat, from which the session timeout is counted.
-    fn record_assignment(&self, session: &GroupSession, owned: &BTreeSet<PartitionIndex>, sent: Instant) {
+    pub fn record_assignment(&self, session: &GroupSession, owned: &BTreeSet<PartitionIndex>, sent: Instant) {
         let owned: Vec<_> = owned.iter().copied().collect();
         let result =
             self.cluster.group().on_assigned(self.slot, &self.id, session.generation, &owned, sent + SESSION_TIMEOUT);

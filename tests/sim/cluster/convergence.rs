@@ -79,6 +79,7 @@ impl Driver {
             .or_else(|| self.transaction_blocker())
             .or_else(|| self.queue_blocker())
             .or_else(|| self.group_blocker())
+            .or_else(|| self.task_blocker())
             .or_else(|| self.stray_blocker())
             .or_else(|| self.tiering.as_ref()?.convergence_blocker(&self.monitor, &self.ends()))
     }
@@ -177,6 +178,13 @@ impl Driver {
             Processing::Transactions | Processing::Queues => self.cluster.plan.uses_group,
         };
         self.cluster.group().convergence_blocker(&self.ends()).filter(|_| has_group)
+    }
+
+    fn task_blocker(&self) -> Option<String> {
+        if !self.cluster.workload.has_streams {
+            return None;
+        }
+        self.cluster.group().tasks.convergence_blocker()
     }
 
     /// Returns a directory of a deleted topic that the brokers have yet to remove. They do so in the background.

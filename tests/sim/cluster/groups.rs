@@ -16,6 +16,7 @@ use dohle::kafka_wire::Text;
 use tokio::time::Instant;
 
 use super::GroupProtocol;
+use super::tasks::TaskChecker;
 
 /// The time for which a member stays in its group without sending a heartbeat.
 pub const SESSION_TIMEOUT: Duration = Duration::from_millis(super::members::SESSION_MS as u64);
@@ -36,6 +37,8 @@ pub struct GroupChecker {
     /// The generation of each running member, by member index. `None` until the member has an assignment.
     members: BTreeMap<usize, Option<i32>>,
     pub commits: u64,
+    /// The tasks of the members, if the group is a streams group.
+    pub tasks: TaskChecker,
     /// Whether an empty group may switch protocols, which restarts its generation numbers, as in Kafka.
     generations_may_reset: bool,
 }
@@ -48,6 +51,7 @@ impl GroupChecker {
     /// Records that a member is waiting to join, so it has no generation and owns no partitions.
     pub fn on_unassigned(&mut self, slot: usize) {
         self.members.insert(slot, None);
+        self.tasks.on_unassigned(slot);
         self.leases.retain(|_, (holder, _)| *holder != slot);
     }
 

@@ -1,7 +1,8 @@
 //! Simulated consumer group members, which find the coordinator, join, consume and commit.
 //!
 //! Members join and leave at random, with or without notifying the coordinator. Depending on the seed, they use the
-//! classic protocol (`classic_member`), the KIP-848 protocol (`consumer_member`), or a mix of both.
+//! classic protocol (`classic_member`), the KIP-848 protocol (`consumer_member`), or a mix of both. They can also be
+//! the threads of a Kafka Streams application (`streams_member`).
 //!
 //! In the transactional workload, members also process the records and commit their offsets in the same transaction as
 //! the results (KIP-447). A partition's next owner must then wait until the previous owner's transaction has ended.
@@ -23,6 +24,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::groups::{Positions, SESSION_TIMEOUT};
+use super::tasks::Tasks;
 use super::transactions::{GROUP_KEY_TYPE, GroupIdentity, InputRange, TxnWriter, find_coordinator};
 use super::{Cluster, GroupProtocol, Phase, TOPIC};
 use crate::world::rng::SharedRng;
@@ -31,6 +33,8 @@ pub(super) const GROUP: Text = Text::from_static("group");
 
 /// The maximum number of consumer group members that run at the same time.
 const SLOTS: usize = 3;
+/// The same for a streams group, in which three processes have two members each.
+const STREAMS_SLOTS: usize = 6;
 /// The session timeout. KIP-848 members do not send a timeout, so the nodes are also configured with this value.
 pub(super) const SESSION_MS: i32 = 2_000;
 pub(super) const REBALANCE_MS: i32 = 3_000;
@@ -41,9 +45,10 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(300);
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const SLOW_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs up to `SLOTS` group members concurrently until the group has consumed every record.
+/// Runs several group members concurrently until the group has consumed every record.
 pub async fn run_group(cluster: &Cluster, client: &Client, rng: &SharedRng) {
-    let slots = (0..SLOTS).map(|slot| run_slot(cluster, client, slot, rng.fork()));
+    let count = if cluster.workload.has_streams { STREAMS_SLOTS } else { SLOTS };
+    let slots = (0..count).map(|slot| run_slot(cluster, client, slot, rng.fork()));
     slots.collect::<FuturesUnordered<_>>().collect::<Vec<()>>().await;
 }
 
@@ -54,13 +59,23 @@ async fn run_slot(cluster: &Cluster, client: &Client, slot: usize, rng: SharedRn
         cluster.group().on_unassigned(slot);
         sleep(Duration::from_millis(rng.between(0, 2_000))).await;
         let exit_at = Instant::now() + Duration::from_millis(rng.between(500, 12_000));
-        let is_classic = match cluster.plan.group_protocol {
-            GroupProtocol::Classic => true,
-            GroupProtocol::Consumer => false,
-            GroupProtocol::Mixed => rng.chance(50),
+        let protocol = match cluster.plan.group_protocol {
+            GroupProtocol::Classic => MemberProtocol::Classic,
+            GroupProtocol::Mixed if rng.chance(50) => MemberProtocol::Classic,
+            GroupProtocol::Consumer | GroupProtocol::Mixed => MemberProtocol::Consumer,
+            GroupProtocol::Streams => MemberProtocol::Streams,
         };
-        let id = Text::default();
-        let mut member = Member { cluster, client, rng: &rng, slot, exit_at, is_classic, id, writer: None };
+        let mut member = Member {
+            cluster,
+            client,
+            rng: &rng,
+            slot,
+            exit_at,
+            protocol,
+            id: Text::default(),
+            knows_task_epochs: false,
+            writer: None,
+        };
         member.run().await;
         cluster.group().on_unassigned(slot);
         if member.exits_silently() {
@@ -75,15 +90,25 @@ async fn run_slot(cluster: &Cluster, client: &Client, slot: usize, rng: SharedRn
     }
 }
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum MemberProtocol {
+    Classic,
+    Consumer,
+    Streams,
+}
+
 pub(super) struct Member<'a> {
     pub cluster: &'a Cluster,
     client: &'a Client,
     pub rng: &'a SharedRng,
     pub slot: usize,
     exit_at: Instant,
-    is_classic: bool,
+    protocol: MemberProtocol,
     /// The member id, which is empty until the member has joined.
     pub id: Text,
+    /// Whether a streams member learns of each task in the epoch in which it is assigned. After a failed heartbeat or a
+    /// rejoin with the same id, the coordinator may have assigned it earlier.
+    pub knows_task_epochs: bool,
     /// The member's transactional producer. `None` if this simulation run does not test transactions.
     writer: Option<TxnWriter<'a>>,
 }
@@ -91,9 +116,17 @@ pub(super) struct Member<'a> {
 /// A member's state from the time it joins the group until it must rejoin.
 pub(super) struct GroupSession {
     pub coordinator: BrokerConnection,
-    /// The group generation (classic protocol) or the member epoch (KIP-848).
+    /// The group generation (classic protocol) or the member epoch (other protocols).
     pub generation: i32,
     pub positions: Positions,
+    /// The tasks of a streams member. Other members have none.
+    pub tasks: Tasks,
+}
+
+impl GroupSession {
+    pub fn new(coordinator: BrokerConnection, generation: i32, positions: Positions) -> Self {
+        Self { coordinator, generation, positions, tasks: Tasks::default() }
+    }
 }
 
 impl<'a> Member<'a> {
@@ -102,7 +135,11 @@ impl<'a> Member<'a> {
             let Err(error) = self.join_and_consume().await else { return };
             self.log(format_args!("dropped out of the group: {error}"));
             self.cluster.group().on_unassigned(self.slot);
+            let is_streams = self.protocol == MemberProtocol::Streams;
             match error.code() {
+                // Kafka Streams keeps the member id of a fenced thread, and replaces a thread that has failed.
+                Some(ErrorCode::UnknownMemberId | ErrorCode::FencedMemberEpoch) if is_streams => {}
+                _ if is_streams => self.id = Text::default(),
                 Some(ErrorCode::RebalanceInProgress) => continue,
                 Some(ErrorCode::UnknownMemberId) => self.id = Text::default(),
                 _ => {}
@@ -130,9 +167,10 @@ impl<'a> Member<'a> {
             self.writer = Some(self.init_writer().await?);
         }
         let coordinator = self.find_coordinator().await?;
-        let session = match self.is_classic {
-            true => self.join_classic(coordinator).await?,
-            false => self.join_kip848(coordinator).await?,
+        let session = match self.protocol {
+            MemberProtocol::Classic => self.join_classic(coordinator).await?,
+            MemberProtocol::Consumer => self.join_kip848(coordinator).await?,
+            MemberProtocol::Streams => Box::pin(self.join_streams(coordinator)).await?,
         };
         self.consume(session).await
     }
@@ -241,10 +279,11 @@ impl<'a> Member<'a> {
     }
 
     /// Sends a heartbeat and returns whether the assignment changed.
-    async fn heartbeat(&self, session: &mut GroupSession) -> Result<bool, ClientError> {
-        match self.is_classic {
-            true => self.heartbeat_classic(session).await.map(|()| false),
-            false => self.heartbeat_kip848(session).await,
+    async fn heartbeat(&mut self, session: &mut GroupSession) -> Result<bool, ClientError> {
+        match self.protocol {
+            MemberProtocol::Classic => self.heartbeat_classic(session).await.map(|()| false),
+            MemberProtocol::Consumer => self.heartbeat_kip848(session).await,
+            MemberProtocol::Streams => Box::pin(self.heartbeat_streams(session)).await,
         }
     }
 
@@ -279,6 +318,17 @@ impl<'a> Member<'a> {
     /// Sends OffsetCommit. If no response arrives, the member discards its member id, so that the request cannot arrive
     /// late and overwrite a newer commit.
     async fn commit(&mut self, session: &GroupSession) -> Result<(), ClientError> {
+        let request = self.commit_request(session.generation, &session.positions);
+        let response = session
+            .coordinator
+            .call(&request, SLOW_REQUEST_TIMEOUT)
+            .await
+            .inspect_err(|_| self.id = Text::default())?;
+        let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+        partitions.try_for_each(|partition| check_code("OffsetCommit", partition.error_code))
+    }
+
+    pub fn commit_request(&self, generation: i32, positions: &Positions) -> OffsetCommitRequest {
         let position = |(index, offset): (&PartitionIndex, &Offset)| OffsetCommitRequestPartition {
             partition_index: index.0,
             committed_offset: offset.0,
@@ -287,23 +337,16 @@ impl<'a> Member<'a> {
         let topic = OffsetCommitRequestTopic {
             name: Text::from_static(TOPIC),
             topic_id: self.topic_id(),
-            partitions: session.positions.iter().map(position).collect(),
+            partitions: positions.iter().map(position).collect(),
             ..Default::default()
         };
-        let request = OffsetCommitRequest {
+        OffsetCommitRequest {
             group_id: GROUP,
-            generation_id_or_member_epoch: session.generation,
+            generation_id_or_member_epoch: generation,
             member_id: self.id.clone(),
             topics: vec![topic],
             ..Default::default()
-        };
-        let response = session
-            .coordinator
-            .call(&request, SLOW_REQUEST_TIMEOUT)
-            .await
-            .inspect_err(|_| self.id = Text::default())?;
-        let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-        partitions.try_for_each(|partition| check_code("OffsetCommit", partition.error_code))
+        }
     }
 
     /// Writes an output record for each record consumed since the last offset commit, and commits the new offsets in
@@ -321,12 +364,22 @@ impl<'a> Member<'a> {
     }
 
     async fn leave(&self) -> Result<(), ClientError> {
-        if !self.is_classic {
-            return self.leave_kip848().await;
+        match self.protocol {
+            MemberProtocol::Classic => self.leave_classic().await,
+            MemberProtocol::Consumer => self.leave_kip848().await,
+            MemberProtocol::Streams => self.leave_streams().await,
         }
+    }
+
+    async fn leave_classic(&self) -> Result<(), ClientError> {
         let member = MemberIdentity { member_id: self.id.clone(), ..Default::default() };
         let request = LeaveGroupRequest { group_id: GROUP, members: vec![member], ..Default::default() };
         check_code("LeaveGroup", self.find_coordinator().await?.call(&request, REQUEST_TIMEOUT).await?.error_code)
+    }
+
+    /// Returns a new member id, for the protocols in which the client chooses it.
+    pub fn new_id(&self) -> Text {
+        format!("seat-{}-{:x}", self.slot, self.rng.next_u64()).into()
     }
 
     pub fn topic_id(&self) -> Uuid {

@@ -15,6 +15,7 @@
 //! queue workload adds a share group to the transactions (`queues/`). The mixed suite combines all of these at random,
 //! adds recoveries of the metadata (`recovery.rs`), and may leave one fault in place (`faults/operator.rs`). In
 //! some of its seeds, the cluster also mirrors a second one (`mirroring.rs`), or has tiered topics (`tiering.rs`).
+//! In others, as in the streams suite, the group is a streams group (`streams_member.rs`).
 
 mod classic_member;
 mod clients;
@@ -39,6 +40,8 @@ mod replicas;
 mod restored_topic;
 pub mod schemas;
 mod security;
+mod streams_member;
+mod tasks;
 mod tiering;
 pub mod transactions;
 
@@ -76,6 +79,7 @@ use restored_topic::RestoreProgress;
 use schemas::SchemaHistory;
 pub use security::COVERAGE as SECURITY_COVERAGE;
 use security::Security;
+pub use streams_member::COVERAGE as STREAMS_COVERAGE;
 use tiering::Tiering;
 use transactions::{CommitOrder, TxnChecker};
 
@@ -374,6 +378,9 @@ pub const MIXED_COVERAGE: Coverage = Coverage {
         "forced mirror promotions",
         "remote segments",
         "remote reads",
+        "active tasks",
+        "standby tasks",
+        "stale task commits",
     ],
 };
 
@@ -668,6 +675,7 @@ impl Driver {
         let counts = self.faults.iter().flat_map(|faults| faults.counts.iter().map(|(name, count)| (*name, *count)));
         let security = self.cluster.security.model().counts.clone();
         let counts = counts.chain(self.cluster.deliveries().counts.clone());
+        let counts = counts.chain(group.tasks.counts.clone());
         let counts = counts.chain(self.mirror.iter().flat_map(|mirror| mirror.mirroring.counts()));
         let counts = counts.chain(self.cluster.store.iter().flat_map(SimStore::counts));
         counters.into_iter().chain(counts).chain(security).map(|(name, count)| (name.to_owned(), count)).collect()

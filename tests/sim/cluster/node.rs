@@ -23,7 +23,7 @@ use dohle::quorum::{Controller, SetOnce};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::recovery::{self, Recovery};
-use super::{Cluster, TOPIC, queues, security, tiering};
+use super::{Cluster, TOPIC, queues, security, streams_member, tiering};
 use crate::tiered;
 use crate::world::Machine;
 
@@ -258,6 +258,9 @@ async fn run_node(cluster: &Cluster, index: usize, world: &World, stop: &Notify)
     }
     if cluster.workload.is_tiered {
         flags.extend(tiered::node_settings().map(|it| RawSetting::from_set_arg(&it).expect("invalid setting")));
+    }
+    if cluster.workload.has_streams {
+        flags.extend(streams_member::NODE_SETTINGS.map(|it| RawSetting::from_set_arg(it).expect("invalid setting")));
     }
     Box::pin(recovery::run_pending(cluster, host, world)).await;
     let config = config(host, cluster, flags);

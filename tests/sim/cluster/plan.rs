@@ -22,6 +22,8 @@ pub struct Workload {
     pub has_mirror: bool,
     /// Whether the cluster has an object store, and all topics that are not compacted or internal are tiered.
     pub is_tiered: bool,
+    /// Whether the clients that process the main topic are the members of a streams group.
+    pub has_streams: bool,
 }
 
 /// The clients that process the main topic.
@@ -58,11 +60,17 @@ impl Workload {
             requires_txn_version_2: false,
             has_mirror: false,
             is_tiered: false,
+            has_streams: false,
         }
     }
 
     pub fn records(has_schema_registry: bool) -> Self {
         Self { has_topic_changes: true, has_schema_registry, ..Self::only(Processing::Group) }
+    }
+
+    /// Returns the workload of an exactly-once Kafka Streams application.
+    pub fn streams() -> Self {
+        Self { has_streams: true, ..Self::only(Processing::Transactions) }
     }
 
     pub fn secured(protection: Protection) -> Self {
@@ -83,6 +91,8 @@ impl Workload {
         let has_mirror = rng.chance(20) && protection == Protection::Open;
         // This quarter has neither of the two seeds that `cargo test` runs.
         let is_tiered = rng.below(4) == 1;
+        // The same holds for this fifth.
+        let has_streams = rng.below(5) == 2;
         Self {
             processing,
             has_topic_changes,
@@ -92,12 +102,14 @@ impl Workload {
             requires_txn_version_2,
             has_mirror,
             is_tiered,
+            has_streams,
         }
     }
 
-    /// Like `mixed`, but always with tiered topics, of which one is restored and one has unclean elections.
+    /// Like `mixed`, but always with tiered topics, of which one is restored and one has unclean elections. The mixed
+    /// suite combines them with a streams group.
     pub fn tiered(rng: &SharedRng) -> Self {
-        Self { is_tiered: true, has_topic_changes: true, ..Self::mixed(rng) }
+        Self { is_tiered: true, has_topic_changes: true, has_streams: false, ..Self::mixed(rng) }
     }
 
     /// Draws a version of the transaction protocol that the cluster accepts.
@@ -140,6 +152,8 @@ pub enum GroupProtocol {
     Consumer,
     /// Each member picks a protocol at random, so the group switches protocols as members join and leave.
     Mixed,
+    /// The KIP-1071 streams protocol.
+    Streams,
 }
 
 /// The randomly chosen settings of one simulation run.
@@ -173,13 +187,16 @@ impl Plan {
             (false, 500) => 3_000,
             (false, _) => 0,
         };
+        let segment_ms = *rng.pick(&[2_000, 6_000, 3_600_000]);
+        let is_compacted = rng.chance(40) && !workload.is_tiered;
+        let consumer_protocol = *rng.pick(&[GroupProtocol::Classic, GroupProtocol::Consumer, GroupProtocol::Mixed]);
         Self {
             is_fsync,
             max_padding,
-            segment_ms: *rng.pick(&[2_000, 6_000, 3_600_000]),
-            is_compacted: rng.chance(40) && !workload.is_tiered,
-            group_protocol: *rng.pick(&[GroupProtocol::Classic, GroupProtocol::Consumer, GroupProtocol::Mixed]),
-            uses_group: rng.chance(50),
+            segment_ms,
+            is_compacted,
+            group_protocol: if workload.has_streams { GroupProtocol::Streams } else { consumer_protocol },
+            uses_group: rng.chance(50) || workload.has_streams,
             snapshot_entries: *rng.pick(&[1, 3, 10_000]),
             delete_grace_ms,
             requests_elections: workload.is_mixed && rng.chance(50),

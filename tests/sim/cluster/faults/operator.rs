@@ -21,7 +21,7 @@ use super::{Action, FaultInjector, Schedule, all_nodes_vote, on_all_hosts, submi
 use crate::cluster::monitor::{DURABLE_TOPICS, Monitor, host_of};
 use crate::cluster::node::{AdminOp, NAMES, THROTTLE_KEYS};
 use crate::cluster::recovery::Recovery;
-use crate::cluster::{CLIENTS, Cluster, MIN_INSYNC, TOPIC, restored_topic};
+use crate::cluster::{CLIENTS, Cluster, MIN_INSYNC, TOPIC, restored_topic, streams_member};
 use crate::hosts::node_at;
 
 /// A recovery starts no later than this after the first fault, so that it has finished before the faults end.
@@ -200,8 +200,10 @@ impl FaultInjector {
     }
 }
 
-fn durable_topic_ids(image: &Image) -> [Option<TopicId>; DURABLE_TOPICS.len()] {
-    DURABLE_TOPICS.map(|name| image.topics().named(name).map(|topic| topic.id))
+/// Returns the ids of the topics that a backup must have in order to be restored.
+fn durable_topic_ids(image: &Image) -> Vec<Option<TopicId>> {
+    let names = DURABLE_TOPICS.into_iter().chain(streams_member::INTERNAL_TOPICS);
+    names.map(|name| image.topics().named(name).map(|topic| topic.id)).collect()
 }
 
 /// Returns why the cluster cannot be expected to converge without `host`, if that is so.
