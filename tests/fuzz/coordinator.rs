@@ -20,7 +20,7 @@ use dohle::base::ids::{MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicI
 use dohle::base::ledger::Owner;
 use dohle::base::time::Millis;
 use dohle::coordinator::group::{
-    self, ClientInfo, ConsumerSettings, GroupCoordinatorShard, GroupSettings, MigrationPolicy,
+    self, ClientInfo, ConsumerSettings, GroupCoordinatorShard, GroupSettings, MigrationPolicy, StreamsSettings,
 };
 use dohle::coordinator::totals::Totals;
 use dohle::coordinator::transaction::{self, TransactionFilter, TransactionSettings, TxnCoordinatorShard};
@@ -32,7 +32,10 @@ use dohle::kafka_wire::internal_topics::transaction_state::transaction_log::{
 };
 use dohle::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use dohle::kafka_wire::messages::describe_transactions::TransactionState;
-use dohle::kafka_wire::{DecodeError, EncodeError, Writer};
+use dohle::kafka_wire::messages::streams_group_heartbeat::{
+    StreamsGroupHeartbeatRequest, Subtopology, TopicInfo, Topology,
+};
+use dohle::kafka_wire::{DecodeError, EncodeError, Text, Writer};
 use dohle::metadata::{Image, MetadataRecord, partitions::Partition};
 use dohle::{base, record};
 use libfuzzer_sys::fuzz_target;
@@ -55,13 +58,20 @@ const CLEANUP_MS: u64 = 4 * TICK_MS;
 /// How many ticks the work that is due may take. One tick deletes 50 to 100 groups, and an input can hold about 300.
 const MAX_STEPS: usize = 8;
 
-/// Cluster metadata with one topic, which the consumer groups in the initial fuzz inputs subscribe to.
+const CLIENT: ClientInfo<'static> = ClientInfo { id: "fuzz", host: "/127.0.0.1", topic_filter: None, matches: None };
+/// The id and the process of each member that joins a streams group.
+const STREAMS_MEMBERS: [(&str, &str); 3] = [("a", "first"), ("b", "first"), ("c", "second")];
+
+/// Cluster metadata with the topic that the groups in the initial fuzz inputs read, and a changelog topic.
 static IMAGE: LazyLock<Image> = LazyLock::new(|| {
-    let topic = TopicId(Uuid(0x4a77_3816_d4de_414d_b722_61af_f2a8_66c8_u128.to_be_bytes()));
-    let partitions = vec![Partition { replicas: [NodeId(1)].into(), state: Default::default() }; 3];
     let mut image = Image::default();
-    image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: "crows".to_owned() });
-    image.apply(MetadataIndex(1), &MetadataRecord::PartitionsCreated { topic, first: PartitionIndex(0), partitions });
+    for (name, id) in [("crows", 0x4a77_3816_d4de_414d_b722_61af_f2a8_66c8_u128), ("crows-changelog", 0xc4a6)] {
+        let topic = TopicId(Uuid(id.to_be_bytes()));
+        let first = PartitionIndex(0);
+        let partitions = vec![Partition { replicas: [NodeId(1)].into(), state: Default::default() }; 3];
+        image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: name.to_owned() });
+        image.apply(MetadataIndex(1), &MetadataRecord::PartitionsCreated { topic, first, partitions });
+    }
     image
 });
 
@@ -121,6 +131,7 @@ fn check_groups(mut log: TestLog) {
     let mut groups = load_groups(&mut log, 0);
     for listed in groups.list(&Default::default(), None).items {
         with_group_env(&mut log, 0, |env| send_heartbeats(&mut groups, env, &listed.group_id));
+        with_group_env(&mut log, 0, |env| send_streams_heartbeats(&mut groups, env, &listed.group_id));
     }
     let mut successor = load_groups(&mut log, 0);
     let offsets = groups.committed_offsets(None).items;
@@ -130,6 +141,9 @@ fn check_groups(mut log: TestLog) {
             let [old, new] = [&groups, &successor]
                 .map(|groups| groups.describe_consumer_group(env, &listed.group_id, &Default::default()));
             assert_eq!(new.response, old.response, "the next coordinator has another consumer group");
+            let [old, new] = [&groups, &successor]
+                .map(|groups| groups.describe_streams_group(env, &listed.group_id, &Default::default()));
+            assert_eq!(new.response, old.response, "the next coordinator has another streams group");
         }
     });
 
@@ -149,7 +163,7 @@ fn check_groups(mut log: TestLog) {
 
 /// Sends a `ConsumerGroupHeartbeat` for each member of a group. If the group id starts with `c`, a new member also
 /// joins, so that the fuzzer can trigger the upgrade of a classic group to the consumer protocol.
-fn send_heartbeats(groups: &mut GroupCoordinatorShard, env: &mut group::Env<'_>, group_id: &dohle::kafka_wire::Text) {
+fn send_heartbeats(groups: &mut GroupCoordinatorShard, env: &mut group::Env<'_>, group_id: &Text) {
     let mut members: Vec<_> = groups.describe_consumer_group(env, group_id, &Default::default()).response.members;
     if group_id.starts_with('c') {
         members.push(Default::default());
@@ -164,9 +178,67 @@ fn send_heartbeats(groups: &mut GroupCoordinatorShard, env: &mut group::Env<'_>,
             topic_partitions: Some(Vec::new()),
             ..Default::default()
         };
-        let client = ClientInfo { id: "fuzz", host: "/127.0.0.1", topic_filter: None, matches: None };
-        groups.consumer_heartbeat(env, client, 0, &request);
+        groups.consumer_heartbeat(env, CLIENT, 0, &request);
     }
+}
+
+/// Sends a `StreamsGroupHeartbeat` for each member of a group. If the group id starts with `s`, `STREAMS_MEMBERS` also
+/// join or rejoin, so that the fuzzer can trigger the conversion of an empty classic group.
+fn send_streams_heartbeats(groups: &mut GroupCoordinatorShard, env: &mut group::Env<'_>, group_id: &Text) {
+    for member in groups.describe_streams_group(env, group_id, &Default::default()).response.members {
+        let join = streams_join(group_id, &member.member_id, &member.process_id);
+        let request = StreamsGroupHeartbeatRequest { member_epoch: member.member_epoch, topology: None, ..join };
+        groups.streams_heartbeat(env, CLIENT, &request);
+    }
+    if !group_id.starts_with('s') {
+        return;
+    }
+
+    // After joining, each member reports its tasks twice, so that it can give some up and receive those of the others.
+    let mut requests = STREAMS_MEMBERS.map(|(member, process)| streams_join(group_id, member, process));
+    for _ in 0..3 {
+        for request in &mut requests {
+            let response = groups.streams_heartbeat(env, CLIENT, request).response.response;
+            if response.error_code.is_error() {
+                continue;
+            }
+            request.member_epoch = response.member_epoch;
+            request.topology = None;
+            if response.active_tasks.is_some() {
+                request.active_tasks = response.active_tasks;
+                request.standby_tasks = response.standby_tasks;
+            }
+        }
+    }
+}
+
+fn streams_join(group_id: &Text, member: &str, process: &str) -> StreamsGroupHeartbeatRequest {
+    let subtopology = Subtopology {
+        subtopology_id: "0".into(),
+        source_topics: vec!["crows".into()],
+        state_changelog_topics: vec![TopicInfo { name: "crows-changelog".into(), ..Default::default() }],
+        ..Default::default()
+    };
+    StreamsGroupHeartbeatRequest {
+        group_id: group_id.clone(),
+        member_id: member.into(),
+        process_id: Some(process.into()),
+        rebalance_timeout_ms: 60_000,
+        topology: Some(Topology { subtopologies: vec![subtopology], ..Default::default() }),
+        active_tasks: Some(Vec::new()),
+        standby_tasks: Some(Vec::new()),
+        warmup_tasks: Some(Vec::new()),
+        ..Default::default()
+    }
+}
+
+/// Returns the log of a streams group whose members have joined and received their tasks.
+fn record_streams_group() -> TestLog {
+    let mut log = TestLog::default();
+    let mut groups = load_groups(&mut log, 0);
+    with_group_env(&mut log, 0, |env| send_streams_heartbeats(&mut groups, env, &"streams".into()));
+    assert!(!log.records.is_empty(), "no member could join the streams group");
+    log
 }
 
 /// Builds an active group coordinator by replaying `__consumer_offsets` records. Skips records that cannot be decoded,
@@ -195,7 +267,7 @@ fn with_group_env(log: &mut TestLog, now: u64, step: impl FnOnce(&mut group::Env
         offsets_retention_check_ms: CLEANUP_MS,
         offset_metadata_max_bytes: 4096,
         share: Default::default(),
-        streams: Default::default(),
+        streams: StreamsSettings { session_timeout_ms: 45_000, max_size: 4, standby_replicas: 1, ..Default::default() },
         consumer: ConsumerSettings {
             session_timeout_ms: 45_000,
             heartbeat_interval_ms: None,
@@ -289,7 +361,8 @@ fn step_transactions(
     }
 }
 
-/// Returns the initial fuzz inputs: every prefix of a log recorded from Kafka, and a transaction in each state.
+/// Returns the initial fuzz inputs: every prefix of a log recorded from Kafka and of the log of a streams group, and a
+/// transaction in each state.
 fn seeds() -> Vec<Vec<u8>> {
     let entry = |selector: u8, key: &[u8], value: Option<&[u8]>| {
         let value = value.map(|value| [&VALUE_SEPARATOR, value].concat()).unwrap_or_default();
@@ -305,6 +378,11 @@ fn seeds() -> Vec<Vec<u8>> {
         log.extend(entry(0, &key, value.as_deref()));
         seeds.push(log.clone());
         seeds.push([vec![0], entry(1, &key, value.as_deref()), entry(2, &[], None)].concat());
+    }
+    let mut streams_log = vec![0];
+    for LogEntry { record, .. } in record_streams_group().records {
+        streams_log.extend(entry(0, &record.key, record.value.as_deref()));
+        seeds.push(streams_log.clone());
     }
     for transaction_status in 0..6 {
         let partitions = PartitionsSchema { topic: "crows".into(), partition_ids: vec![0, 1], ..Default::default() };
