@@ -183,7 +183,9 @@ fn a_topology_that_cannot_run_is_rejected_or_explained() {
     let (_cluster, mut wire) = start();
     create_input(&mut wire);
 
+    // A foreign-key join has a cycle too, but a source topic determines its partitions.
     let mut cyclic = word_count();
+    cyclic[0].source_topics.clear();
     cyclic[0].repartition_source_topics = vec![internal_topic("app-feedback")];
     cyclic[1].repartition_source_topics = vec![internal_topic("app-repartition")];
     cyclic[1].repartition_sink_topics = vec!["app-feedback".into()];

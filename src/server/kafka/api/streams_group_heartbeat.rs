@@ -167,8 +167,9 @@ fn submit(
     let client_id = context.header.client_id.clone().unwrap_or_default();
     let host = context.client_host();
     let is_enforced = context.access().is_enforced();
+    let topic_filter = context.access().topic_filter();
     context.call_group(&group, move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
-        let client = ClientInfo { id: &client_id, host: &host, topic_filter: None, matches: None };
+        let client = ClientInfo { id: &client_id, host: &host, topic_filter: topic_filter.as_ref(), matches: None };
         let Reply { response: heartbeat, after } = groups.streams_heartbeat(env, client, &request);
         let stored = if is_enforced && heartbeat.response.status.iter().flatten().any(is_about_topics) {
             groups.describe_streams_group(env, &request.group_id, &ResponseBudget::default()).response.topology
