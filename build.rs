@@ -100,6 +100,9 @@ fn add_admin_json(config: &mut Config) {
         // Without a leading dot, prost applies the attribute only to the `kind` field, not to its oneof variants.
         .field_attribute("dohle.admin.v1.Event.kind", "#[serde(flatten)]")
         .field_attribute("other_members", "#[serde(skip_serializing_if = \"Vec::is_empty\")]")
+        .field_attribute("streams_members", "#[serde(skip_serializing_if = \"Vec::is_empty\")]")
+        .field_attribute(".dohle.admin.v1.StreamsMember.member", "#[serde(flatten)]")
+        .field_attribute(".dohle.admin.v1.GroupExplanation.not_ready", SKIP_IF_NONE)
         .field_attribute("dead_letter_topic", SKIP_IF_NONE)
         .field_attribute("dead_letter_problem", SKIP_IF_NONE)
         .field_attribute("dead_letter_denial", SKIP_IF_NONE)

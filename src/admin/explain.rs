@@ -12,6 +12,7 @@ use super::diagnosis::{Diagnoser, Subject};
 use super::findings::{self, Surveyor};
 use super::handle::{JoinedNode, NodeHandle};
 use super::history::replay::History;
+use super::not_ready;
 use super::relay::Relay;
 use super::topics::find_topic;
 use crate::base::clock::WallMillis;
@@ -153,15 +154,16 @@ impl Explain for ExplainService {
         };
         let sees_settings = caller.may(&image, Operation::DescribeConfigs, ResourceType::Group, &group);
         let findings = Box::pin(self.find_group_findings(caller.clone(), group.clone())).await?;
-        let respond = |explanation: GroupExplanation| match sees_settings {
-            true => Response::new(GroupExplanation { findings, ..explanation }),
-            false => Response::new(GroupExplanation {
-                findings,
-                dead_letter_topic: None,
-                dead_letter_problem: None,
-                dead_letter_denial: None,
-                ..explanation
-            }),
+        let respond = |mut explanation: GroupExplanation| {
+            let sees_topic = |name: &str| caller.may(&image, Operation::Describe, ResourceType::Topic, name);
+            explanation.not_ready = explanation.not_ready.take().map(|it| not_ready::restrict(it, sees_topic));
+            explanation.findings = findings;
+            if !sees_settings {
+                explanation.dead_letter_topic = None;
+                explanation.dead_letter_problem = None;
+                explanation.dead_letter_denial = None;
+            }
+            Response::new(explanation)
         };
         if coordinator.id == services.node {
             return self.diagnostics.explain_local_group(group).await.map(respond);
@@ -244,7 +246,12 @@ fn coordinator_error(node: NodeId, error: &PeerError) -> Status {
 }
 
 fn to_explanation(group: String, coordinator: NodeId, report: GroupReport) -> GroupExplanation {
-    let GroupReport { now, diagnosis, is_committed, events } = report;
+    let GroupReport { now, diagnosis, topics, is_committed, events } = report;
+    let not_ready = diagnosis.not_ready.map(|(status, detail)| proto::NotReady {
+        detail,
+        topics: topics.iter().map(Text::to_string).collect(),
+        ..not_ready::describe(status)
+    });
     GroupExplanation {
         group,
         coordinator_id: coordinator.0,
@@ -261,6 +268,7 @@ fn to_explanation(group: String, coordinator: NodeId, report: GroupReport) -> Gr
         longest_silent: diagnosis.longest_silent.as_ref().map(|member| to_status(member, now)),
         is_committed,
         events: events.iter().map(|(time, event)| to_event(*time, event)).collect(),
+        not_ready,
         ..Default::default()
     }
 }

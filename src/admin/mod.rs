@@ -52,6 +52,7 @@ mod logs;
 mod metadata;
 mod mirrors;
 mod nodes;
+mod not_ready;
 mod partitions;
 mod quorum;
 mod quotas;

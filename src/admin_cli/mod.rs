@@ -106,7 +106,7 @@ pub(crate) enum AdminCommand {
     Mirror(WithTarget<mirrors::MirrorCommand>),
     /// Show, check and claim the object store of tiered topics
     Remote(WithTarget<remote::RemoteCommand>),
-    /// List, describe, reset and delete consumer groups and share groups
+    /// List, describe, reset and delete consumer, share and streams groups
     Group(WithTarget<groups::GroupCommand>),
     /// List, describe, abort and commit transactions
     Transaction(WithTarget<transactions::TransactionCommand>),

@@ -28,6 +28,7 @@ use crate::kafka_wire::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchResponseGroup,
 };
 use crate::kafka_wire::messages::share_group_describe::ShareGroupDescribeRequest;
+use crate::kafka_wire::messages::streams_group_describe::StreamsGroupDescribeRequest;
 use crate::kafka_wire::{ErrorCode, Request, Text};
 
 /// The timeout of a group coordinator request. Allows time for the coordinator to write to the offsets topic.
@@ -117,8 +118,8 @@ impl Coordinator {
         Ok(response.groups.into_iter().map(|group| group.group_id).collect())
     }
 
-    /// Describes those of this coordinator's groups whose ids pass `filter`. The assignments of classic groups are left
-    /// out, because those of many groups could take ten times the memory of the response.
+    /// Describes those of this coordinator's groups whose ids pass `filter`. The partitions of the members of classic
+    /// and streams groups are left out, because those of many groups could take ten times the memory of the response.
     pub async fn groups_where(&self, filter: impl Fn(&Text) -> bool) -> Result<Vec<GroupView>, ClientError> {
         let mut groups = Vec::new();
         let mut selected = self.group_ids().await?;
@@ -146,11 +147,14 @@ impl Coordinator {
         self.describe_within(ids, MAX_DECODED_GROUP_BYTES).await
     }
 
-    /// Like `describe`, with a budget in bytes for the assignments of each classic group.
+    /// Like `describe`, with a budget in bytes for the assignments of each classic or streams group.
     async fn describe_within(&self, ids: &[Text], budget: usize) -> Result<Vec<GroupView>, ClientError> {
         let (mut groups, consumers, mut committed) =
             tokio::try_join!(self.classic_groups(ids, budget), self.consumer_groups(ids), self.committed(ids))?;
         groups.extend(consumers);
+        if groups.len() < ids.len() {
+            groups.extend(self.streams_groups(ids, budget).await?);
+        }
         for group in &mut groups {
             group.coordinator = self.0.address().to_owned();
             group.committed = committed.remove(&group.id).unwrap_or_default();
@@ -190,6 +194,19 @@ impl Coordinator {
         for group in response.groups {
             if exists(&group.group_id, group.error_code)? {
                 groups.push(GroupView::from_consumer(group));
+            }
+        }
+        Ok(groups)
+    }
+
+    /// Describes streams groups (KIP-1071). The list is empty if the broker lacks them, or has switched them off.
+    async fn streams_groups(&self, ids: &[Text], budget: usize) -> Result<Vec<GroupView>, ClientError> {
+        let request = StreamsGroupDescribeRequest { group_ids: ids.to_vec(), ..Default::default() };
+        let Some(response) = self.call_if_supported(&request).await? else { return Ok(Vec::new()) };
+        let mut groups = Vec::new();
+        for group in response.groups {
+            if group.error_code != ErrorCode::UnsupportedVersion && exists(&group.group_id, group.error_code)? {
+                groups.push(GroupView::from_streams(group, budget));
             }
         }
         Ok(groups)

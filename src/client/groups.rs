@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::TopicPartition;
+use super::streams_groups::{StreamsMemberView, TopologyView};
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::kafka_wire::Text;
 use crate::kafka_wire::consumer_protocol::{ConsumerAssignment, PROTOCOL_TYPE};
@@ -27,6 +28,8 @@ pub struct GroupView {
     pub committed: BTreeMap<TopicPartition, Offset>,
     /// The number of unfinished records in each partition of a share group, where it is known.
     pub unfinished: BTreeMap<TopicPartition, i64>,
+    /// The topics that the application of a streams group reads.
+    pub topology: Option<TopologyView>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,14 +39,16 @@ pub struct MemberView {
     pub instance_id: Option<Text>,
     pub client_id: Text,
     pub host: Text,
-    /// The partitions assigned to the member.
+    /// The partitions assigned to the member. In a streams group, these are the input of its active tasks.
     pub assigned: Vec<TopicPartition>,
-    /// Whether `assigned` is empty only because a classic consumer's assignment is malformed or too large.
+    /// Whether `assigned` is empty only because the member's assignment is malformed or too large.
     pub has_unread_assignment: bool,
     /// The topics that a member of a KIP-848 group subscribes to by name. Empty for other groups.
     pub subscribed: Vec<Text>,
     /// Whether a member of a KIP-848 group subscribes to a regular expression.
     pub has_pattern: bool,
+    /// The process and the tasks of a member of a streams group.
+    pub streams: Option<StreamsMemberView>,
 }
 
 impl GroupView {
@@ -62,6 +67,7 @@ impl GroupView {
             members: Vec::new(),
             committed: BTreeMap::new(),
             unfinished: BTreeMap::new(),
+            topology: None,
         }
     }
 
@@ -84,6 +90,7 @@ impl GroupView {
                 has_unread_assignment,
                 subscribed: Vec::new(),
                 has_pattern: false,
+                streams: None,
             }
         };
         Self {
@@ -95,6 +102,7 @@ impl GroupView {
             coordinator: String::new(),
             committed: BTreeMap::new(),
             unfinished: BTreeMap::new(),
+            topology: None,
         }
     }
 
@@ -109,6 +117,7 @@ impl GroupView {
             has_unread_assignment: false,
             subscribed: member.subscribed_topic_names,
             has_pattern: member.subscribed_topic_regex.is_some_and(|pattern| !pattern.is_empty()),
+            streams: None,
         };
         Self {
             id: group.group_id,
@@ -119,6 +128,7 @@ impl GroupView {
             coordinator: String::new(),
             committed: BTreeMap::new(),
             unfinished: BTreeMap::new(),
+            topology: None,
         }
     }
 
@@ -133,6 +143,7 @@ impl GroupView {
             has_unread_assignment: false,
             subscribed: Vec::new(),
             has_pattern: false,
+            streams: None,
         };
         let mut committed = BTreeMap::new();
         let mut unfinished = BTreeMap::new();
@@ -161,6 +172,7 @@ impl GroupView {
             coordinator: coordinator.to_owned(),
             committed,
             unfinished,
+            topology: None,
         }
     }
 }

@@ -86,6 +86,9 @@ pub(crate) use coordinator::Coordinator;
 mod groups;
 pub use groups::{GroupView, MemberView};
 
+mod streams_groups;
+pub use streams_groups::{StreamsMemberView, TaskId, TaskSet, TopologyView};
+
 mod transactions;
 pub use transactions::TransactionView;
 pub(crate) use transactions::{HangingCheck, TxnStartOffsets};

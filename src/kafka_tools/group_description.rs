@@ -44,13 +44,15 @@ pub(super) async fn print(
     for id in ids {
         let name = printable(&id);
         let Some(group) = client.find(&id).await? else {
-            console.print(&format!(
-                "\nError: Executing consumer group command failed due to \
-                 org.apache.kafka.common.errors.GroupIdNotFoundException: Group {name} not found.\n"
-            ));
+            console.print(&format_not_found(&name, "not found"));
             let message = format!("group {name} does not exist");
             return Err(CliError::failed(message).with_hint("run `kafka-consumer-groups --list`"));
         };
+        if !matches!(group.group_type, "classic" | "consumer") {
+            console.print(&format_not_found(&name, "is not a consumer group"));
+            let message = format!("group {name} is a {} group", group.group_type);
+            return Err(CliError::failed(message).with_hint("describe it with `dohle group describe`"));
+        }
         match group.state.as_str() {
             "Stable" => {}
             "Empty" => console.eprintln(&format!("\nConsumer group '{name}' has no active members.")),
@@ -65,6 +67,13 @@ pub(super) async fn print(
         console.print(&format!("\n{table}"));
     }
     Ok(())
+}
+
+fn format_not_found(name: &str, reason: &str) -> String {
+    format!(
+        "\nError: Executing consumer group command failed due to \
+         org.apache.kafka.common.errors.GroupIdNotFoundException: Group {name} {reason}.\n"
+    )
 }
 
 async fn fetch_details(client: &GroupClient, group: &GroupView) -> Result<Details, CliError> {

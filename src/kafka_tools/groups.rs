@@ -173,7 +173,7 @@ fn parse_filter(filter: Option<&str>, valid: &[&'static str]) -> Result<Vec<&'st
 }
 
 impl GroupClient {
-    /// Lists the groups of consumers, which excludes those of Kafka Connect, for example.
+    /// Lists the groups of consumers, which excludes share groups, streams groups and those of Kafka Connect.
     async fn list(&self) -> Result<Vec<ListedGroup>, CliError> {
         let list = async |coordinator: &Coordinator| -> Result<Vec<ListedGroup>, ClientError> {
             let response = coordinator.connection().call(&ListGroupsRequest::default(), self.timeout).await?;

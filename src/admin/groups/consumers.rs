@@ -90,6 +90,11 @@ fn may_consume(group: &GroupView, name: &str, is_deleted: bool) -> bool {
         return true;
     }
 
+    // The members of a streams group may have a position in any topic of the topology, whatever their tasks are now.
+    if let Some(topology) = &group.topology {
+        return !group.members.is_empty() && (topology.sources.contains(name) || topology.changelogs.contains(name));
+    }
+
     if group.members.iter().any(|member| member.has_unread_assignment) {
         return true;
     }
@@ -114,7 +119,7 @@ mod tests {
 
     use super::*;
     use crate::base::ids::{Offset, PartitionIndex};
-    use crate::client::{MemberView, TopicPartition};
+    use crate::client::{MemberView, TopicPartition, TopologyView};
 
     /// Returns a group whose member is assigned a partition of `topic`.
     fn group_on(group_type: &'static str, state: &str, topic: &str) -> GroupView {
@@ -127,6 +132,7 @@ mod tests {
             has_unread_assignment: false,
             subscribed: Vec::new(),
             has_pattern: false,
+            streams: None,
         };
         GroupView {
             id: "g".into(),
@@ -137,6 +143,7 @@ mod tests {
             members: vec![member],
             committed: BTreeMap::new(),
             unfinished: BTreeMap::new(),
+            topology: None,
         }
     }
 
@@ -183,5 +190,15 @@ mod tests {
         let mut unread = group_on("classic", "Stable", "other");
         unread.members[0].has_unread_assignment = true;
         assert!(may_consume(&unread, "orders", false));
+    }
+
+    #[test]
+    fn a_streams_group_with_members_counts_for_all_topics_that_it_reads() {
+        let mut group = group_on("streams", "NotReady", "other");
+        group.topology = Some(TopologyView { sources: ["orders".into()].into(), changelogs: ["totals".into()].into() });
+        assert_eq!(["orders", "totals", "bills"].map(|name| may_consume(&group, name, true)), [true, true, false]);
+
+        group.members.clear();
+        assert!(!may_consume(&group, "orders", true));
     }
 }

@@ -12,9 +12,12 @@ use crate::admin::coordinator_lists::{self, CoordinatorList};
 use crate::admin::session::RelaySession;
 use crate::base::ids::Offset;
 use crate::broker::CONSUMER_OFFSETS;
-use crate::client::{ClientError, Coordinator, GroupView, KafkaCluster, MemberView, OffsetSpec, TopicPartition};
+use crate::client::{
+    ClientError, Coordinator, GroupView, KafkaCluster, MemberView, OffsetSpec, TaskSet, TopicPartition,
+};
 use crate::grpc::admin::{
-    DescribeGroupRequest, GroupDetails, GroupSummary, ListGroupsRequest, MemberSummary, PartitionLag,
+    DescribeGroupRequest, GroupDetails, GroupSummary, ListGroupsRequest, MemberSummary, PartitionLag, StreamsMember,
+    StreamsTasks,
 };
 use crate::kafka_wire::Text;
 use crate::metadata::acls::{Operation, ResourceType};
@@ -95,10 +98,11 @@ async fn fetch_lag_seconds(session: &RelaySession, group: &GroupView, logs: &Log
     seconds
 }
 
-/// Returns the topics in which a group has assignments or committed offsets.
+/// Returns the topics in which a group has assignments or committed offsets, and the source topics of its topology.
 fn topics_of(group: &GroupView) -> BTreeSet<&Text> {
     let assigned = group.members.iter().flat_map(|member| &member.assigned);
-    group.committed.keys().chain(assigned).map(|partition| &partition.topic).collect()
+    let sources = group.topology.iter().flat_map(|topology| &topology.sources);
+    group.committed.keys().chain(assigned).map(|partition| &partition.topic).chain(sources).collect()
 }
 
 /// Fetches the offsets of every existing topic of the groups.
@@ -199,6 +203,25 @@ pub(super) fn to_details(group: &GroupView, logs: &LogRanges, seconds: &LagSecon
         coordinator: group.coordinator.clone(),
         partitions: partitions.into_iter().map(partition).collect(),
         idle_members: group.members.iter().filter(|member| member.assigned.is_empty()).map(to_member).collect(),
+        streams_members: group.members.iter().filter_map(to_streams_member).collect(),
+    }
+}
+
+fn to_streams_member(member: &MemberView) -> Option<StreamsMember> {
+    let streams = member.streams.as_ref()?;
+    Some(StreamsMember {
+        member: Some(to_member(member)),
+        process_id: streams.process_id.to_string(),
+        endpoint: streams.endpoint.clone().unwrap_or_default(),
+        tasks: Some(to_tasks(&streams.current)),
+        target: (streams.target != streams.current).then(|| to_tasks(&streams.target)),
+    })
+}
+
+fn to_tasks(tasks: &TaskSet) -> StreamsTasks {
+    StreamsTasks {
+        active: tasks.active.iter().map(ToString::to_string).collect(),
+        standby: tasks.standby.iter().map(ToString::to_string).collect(),
     }
 }
 

@@ -10,7 +10,7 @@ use super::lookup::ensure_inactive;
 use super::reset::select;
 use crate::admin::session::not_found;
 use crate::base::ids::{Offset, PartitionIndex};
-use crate::client::{GroupView, MemberView, TopicPartition};
+use crate::client::{GroupView, MemberView, StreamsMemberView, TaskId, TaskSet, TopicPartition, TopologyView};
 use crate::grpc::admin::PartitionSelector;
 use crate::kafka_wire::Text;
 
@@ -28,6 +28,7 @@ fn member(number: i32, assigned: &[i32]) -> MemberView {
         has_unread_assignment: false,
         subscribed: Vec::new(),
         has_pattern: false,
+        streams: None,
     }
 }
 
@@ -43,6 +44,7 @@ fn billing() -> GroupView {
         members: vec![member(1, &[0, 1]), member(2, &[])],
         committed: committed.into(),
         unfinished: [].into(),
+        topology: None,
     }
 }
 
@@ -71,6 +73,24 @@ fn group_json_includes_each_partitions_member() {
     let lags: Vec<_> = (0..4).map(|index| group["partitions"][index]["lag"].as_i64()).collect();
     assert_eq!(lags, [Some(10), Some(20), Some(2), Some(1)], "partitions without a commit should count");
     assert_eq!(group["partitions"][2]["member"], serde_json::Value::Null);
+}
+
+#[test]
+fn streams_group_json_has_the_tasks_and_the_lag_of_unread_source_topics() {
+    let tasks = TaskSet { active: [TaskId { subtopology: "0".into(), partition: 3 }].into(), ..Default::default() };
+    let mut group = GroupView { group_type: "streams", committed: BTreeMap::new(), ..billing() };
+    group.topology = Some(TopologyView { sources: ["orders".into()].into(), ..Default::default() });
+    group.members[0].assigned.clear();
+    group.members[0].streams = Some(StreamsMemberView { target: tasks, ..Default::default() });
+    group.members[1].streams = Some(StreamsMemberView::default());
+
+    let details = to_details(&group, &LogRanges::new(ranges()), &LagSeconds::new());
+    let json = serde_json::to_value(details).expect("the group should serialize to JSON");
+    let members = &json["streams_members"];
+    assert_eq!(json["lag"], 128);
+    assert_eq!(members[0]["client_id"], "till-1");
+    assert_eq!(members[0]["target"], serde_json::json!({ "active": ["0_3"], "standby": [] }));
+    assert!(members[1]["target"].is_null(), "a target that the member has reached should be left out");
 }
 
 #[test]

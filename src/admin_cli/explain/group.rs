@@ -36,6 +36,14 @@ pub(super) fn format_explanation(group: &GroupExplanation) -> String {
 
 fn format_state(group: &GroupExplanation) -> Vec<String> {
     let name = printable(&group.group);
+    if let Some(not_ready) = &group.not_ready {
+        let mut lines = vec![format!("{name} is not ready, because {}.", not_ready.reason_text)];
+        if !not_ready.detail.is_empty() {
+            lines.push(format!("  detail: {}", printable(&not_ready.detail)));
+        }
+        lines.push(format!("  hint: {}", not_ready.hint));
+        return lines;
+    }
     match (group.rebalancing_ms.map(format_duration), &group.rebalance_cause) {
         (Some(elapsed), Some(cause)) if cause.reason == "resumed" => vec![
             format!("{name} has been rebalancing for at least {elapsed}."),
@@ -53,13 +61,18 @@ fn format_state(group: &GroupExplanation) -> Vec<String> {
 /// Describes everything that the group is waiting for.
 fn format_waits(group: &GroupExplanation) -> Vec<String> {
     let mut lines = Vec::new();
+    let (delay_key, interval_key) = match group.protocol.as_str() {
+        "streams" => ("group.streams.initial.rebalance.delay.ms", "group.streams.assignment.interval.ms"),
+        _ => ("group.initial.rebalance.delay.ms", "group.consumer.assignment.interval.ms"),
+    };
     if let Some(delay) = group.initial_delay_ends_in_ms.map(format_duration) {
-        lines.push(format!("It waits at least {delay} longer for more members (group.initial.rebalance.delay.ms)."));
+        lines.push(format!("It waits at least {delay} longer for more members ({delay_key})."));
     }
     if group.state == "Assigning" {
-        let text = "It needs a new assignment, which the coordinator computes when a member sends a heartbeat, at most \
-                    once per group.consumer.assignment.interval.ms.";
-        lines.push(text.to_owned());
+        lines.push(format!(
+            "It needs a new assignment, which the coordinator computes when a member sends a heartbeat, at most once \
+             per {interval_key}."
+        ));
     }
     for status in &group.awaited {
         let member = status.member.as_ref().map(format_member).unwrap_or_default();
@@ -140,6 +153,23 @@ fn format_duration(ms: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::grpc::admin::NotReady;
+
+    #[test]
+    fn a_group_that_is_not_ready_shows_the_detail_only_if_there_is_one() {
+        let explain = |detail: &str| {
+            let not_ready = NotReady {
+                reason_text: "a source topic does not exist".into(),
+                detail: detail.into(),
+                hint: "create it".into(),
+                ..Default::default()
+            };
+            format_state(&GroupExplanation { group: "app".into(), not_ready: Some(not_ready), ..Default::default() })
+        };
+        let reason = "app is not ready, because a source topic does not exist.";
+        assert_eq!(explain("No words."), [reason, "  detail: No words.", "  hint: create it"]);
+        assert_eq!(explain(""), [reason, "  hint: create it"]);
+    }
 
     #[test]
     fn removal_time_is_the_earlier_deadline() {

@@ -22,7 +22,7 @@ use crate::grpc::admin::{DeleteGroupsRequest, DeletedGroup, DescribeGroupRequest
 
 #[derive(Subcommand)]
 pub(crate) enum GroupCommand {
-    /// List consumer groups and share groups with their member count and lag
+    /// List consumer, share and streams groups with their member count and lag
     #[command(
         visible_alias = "ls",
         after_help = "LAG is the number of records after the group's committed offsets, summed over all partitions.
@@ -35,6 +35,7 @@ Examples:
     List,
     /// Show a group's offsets, lag and assigned member for each partition
     #[command(after_help = "Lists every partition of the group's topics, including unassigned ones.
+For a streams group, also lists each member's process, endpoint, and active and standby tasks.
 
 Columns:
   CURRENT-OFFSET  The committed offset, where the group resumes consuming
@@ -92,7 +93,8 @@ pub(super) async fn run(
             if let Some(summary) = group.summary.as_ref().filter(|summary| is_rebalancing(&summary.state)) {
                 let command = format_command(&["explain", "group"], &[summary.group.as_str()]);
                 let command = command.as_deref().unwrap_or("dohle explain group");
-                console.eprintln(&format!("note: the group is rebalancing; `{command}` shows why"));
+                let state = if summary.state == "NotReady" { "not ready" } else { "rebalancing" };
+                console.eprintln(&format!("note: the group is {state}; `{command}` shows why"));
             }
             Ok(render(&group, output, lag::format_group))
         }

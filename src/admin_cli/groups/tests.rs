@@ -7,7 +7,7 @@ use crate::base::clock::WallMillis;
 use crate::grpc::admin::reset_group_request::Target;
 use crate::grpc::admin::{
     DeletedGroup, GroupDetails, GroupOffset, GroupReset, GroupSummary, MemberSummary, OffsetChange, PartitionLag,
-    PartitionSelector,
+    PartitionSelector, StreamsMember, StreamsTasks,
 };
 
 fn member(number: i32) -> MemberSummary {
@@ -56,6 +56,7 @@ orders  1          -               -               -    -            -          
         coordinator: "node-2:9092".into(),
         partitions: vec![assigned, unknown],
         idle_members: vec![member(2)],
+        streams_members: Vec::new(),
     };
     assert_eq!(lag::format_group(&group), expected);
     let expected = "\
@@ -63,6 +64,35 @@ GROUP    TYPE     STATE   MEMBERS  LAG
 billing  classic  Stable  2        10
 ";
     assert_eq!(lag::format_list(&[summary]).render(), expected);
+}
+
+#[test]
+fn formats_the_tasks_of_a_streams_group_with_targets_only_during_a_rebalance() {
+    let tasks = |active: &[&str]| {
+        let active = active.iter().map(|task| (*task).to_owned()).collect();
+        Some(StreamsTasks { active, standby: vec!["0_2".into()] })
+    };
+    let format = |target: Option<StreamsTasks>| {
+        let member = StreamsMember {
+            member: Some(member(1)),
+            process_id: "p1".into(),
+            endpoint: "till:80".into(),
+            tasks: tasks(&["0_0", "0_1"]),
+            target,
+        };
+        lag::format_group(&GroupDetails { streams_members: vec![member], ..Default::default() })
+    };
+    let stable = "
+CLIENT-ID  HOST      MEMBER-ID  PROCESS  ENDPOINT  ACTIVE   STANDBY
+till-1     10.0.0.1  till-1-77  p1       till:80   0_0,0_1  0_2
+";
+    assert!(format(None).contains(stable), "{}", format(None));
+    let rebalancing = "
+CLIENT-ID  HOST      MEMBER-ID  PROCESS  ENDPOINT  ACTIVE   STANDBY  TARGET-ACTIVE  TARGET-STANDBY
+till-1     10.0.0.1  till-1-77  p1       till:80   0_0,0_1  0_2      0_0            0_2
+";
+    let output = format(tasks(&["0_0"]));
+    assert!(output.contains(rebalancing), "{output}");
 }
 
 fn parse_reset(line: &str) -> reset::ResetArgs {
