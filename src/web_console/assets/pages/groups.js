@@ -22,6 +22,7 @@ import {
   html,
   matches,
   toast,
+  withCode,
 } from '../lib/ui.js';
 
 const POLL_INTERVAL_MS = 2_000;
@@ -106,7 +107,7 @@ function GroupPage({ group }) {
       <${GroupStateBadge} ...${summary} findings=${findings} />`
     }>
       <${Findings} findings=${findings} />
-      ${explanation.data && html`<${Rebalance} ...${explanation.data} />`}
+      ${explanation.data && html`<${explanation.data.notReady ? NotReady : Rebalance} ...${explanation.data} />`}
       ${denial && html`<${Notice} tone="warning" title="The dead letters wait, because ${denial}" />`}
       ${problem && html`<${Notice} tone="warning" title="The group drops its dead letters, because ${problem}" />`}
       <${Result} query=${details}>${(data) => html`<${GroupDetails} ...${data} />`}<//>
@@ -120,7 +121,7 @@ function GroupPage({ group }) {
     <//>`;
 }
 
-function GroupDetails({ summary, assignor, coordinator, partitions, idleMembers }) {
+function GroupDetails({ summary, assignor, coordinator, partitions, idleMembers, streamsMembers }) {
   const lagMs = (it) => (it.lagSeconds === undefined ? undefined : Number(it.lagSeconds) * 1_000);
   const formatAge = (ms) => (ms === 0 ? '0 s' : formatDuration(ms));
   const ages = partitions.filter((it) => it.committed !== undefined).map(lagMs);
@@ -139,6 +140,15 @@ function GroupDetails({ summary, assignor, coordinator, partitions, idleMembers 
     textColumn('Host', (it) => it.host, { width: 10, isMinor: true }),
     textColumn('Assignment', (it) => it.assigned.join(', ') || 'None'),
   ];
+  const taskColumn = (title, role) =>
+    textColumn(title, ({ tasks, target }) =>
+      [...new Set([tasks, target ?? tasks].map((it) => it[role].join(', ') || 'None'))].join(' → '),
+    );
+  if (streamsMembers.length) {
+    for (const it of streamsMembers) members.set(it.member.memberId, { ...it.member, ...it });
+    const process = textColumn('Process', (it) => it.endpoint || it.processId, { isMinor: true });
+    memberColumns.splice(2, 2, process, taskColumn('Active tasks', 'active'), taskColumn('Standby tasks', 'standby'));
+  }
   const lagColumns = [
     partitionColumn,
     textColumn(
@@ -196,6 +206,11 @@ function describeWait({ member, actionText, silentMs, sessionExpiresInMs, action
     .filter(Boolean)
     .join(' ');
 }
+
+const NotReady = ({ notReady: { reasonText, detail, hint } }) => html`
+  <${Notice} tone="warning" title="The group is not ready, because ${reasonText}">
+    <p>${detail}</p><p>${withCode(capitalize(hint))}.</p>
+  <//>`;
 
 /** Explains what a rebalancing group is waiting for. Every sentence restates a field that the coordinator reported. */
 function Rebalance({ rebalancingMs, rebalanceCause, initialDelayEndsInMs, awaited, awaitedCount, isCommitted }) {
