@@ -12,6 +12,7 @@
 //! - `share_groups.rs`: locks, acknowledgements and failover of share groups.
 //! - `streams_groups.rs`: internal topics, tasks and invalid topologies of streams groups.
 //! - `explain.rs`: group events, and the diagnosis of a group that is stuck.
+//! - `streams_commands.rs`: what the commands show of a streams group.
 //! - `disk_failures.rs`, `stale_metadata.rs`: failed disks, and brokers whose metadata is missing or outdated.
 
 mod access;
@@ -35,6 +36,7 @@ mod sessions;
 pub mod share_groups;
 mod stale_metadata;
 mod startup;
+mod streams_commands;
 pub mod streams_groups;
 mod wide_requests;
 pub mod wire;

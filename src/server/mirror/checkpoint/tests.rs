@@ -596,6 +596,32 @@ fn a_reading_of_groups_fails_unless_one_coordinator_responds_for_each() {
 }
 
 #[test]
+fn a_streams_group_is_read_like_a_consumer_group() {
+    let topics = BTreeSet::from([Text::from("input")]);
+    let filter = NameMatcher::new(&NameFilter::default()).unwrap();
+    let partitions = vec![OffsetFetchResponsePartitions { committed_offset: 7, ..Default::default() }];
+    let topic = OffsetFetchResponseTopics { name: "input".into(), partitions, ..Default::default() };
+    let offsets = OffsetFetchResponseGroup { group_id: "app".into(), topics: vec![topic], ..Default::default() };
+    let fetched = OffsetFetchResponse { groups: vec![offsets], ..Default::default() };
+    for (state, has_members) in [("NotReady", true), ("Stable", true), ("Empty", false)] {
+        let listed = ListedGroup {
+            group_id: "app".into(),
+            group_type: "streams".into(),
+            protocol_type: "streams".into(),
+            group_state: state.into(),
+            ..Default::default()
+        };
+        let listing = ListGroupsResponse { groups: vec![listed], ..Default::default() };
+        let mut reader = GroupReader::new(&topics);
+        reader.add_listed(NodeId(1), &listing, &filter).unwrap();
+        reader.add_committed(&fetched).unwrap();
+        let groups = reader.finish().unwrap();
+        let group = &groups.by_id["app"];
+        assert_eq!((group.is_share_group, group.has_members, group.offsets.len()), (false, has_members, 1), "{state}");
+    }
+}
+
+#[test]
 fn every_partition_is_checked_for_open_transactions_however_many_there_are() {
     let topics =
         [("a", 25_000), ("b", 15_000), ("c", 1)].map(|(name, count)| (Text::from(name), Vec::from_iter(0..count)));
