@@ -1,4 +1,4 @@
-//! Says why a streams group is not ready and what to do about it, for `dohle explain group` and for the findings.
+//! Describes why a streams group is not ready and what to do about it, for `dohle explain group` and for the findings.
 
 use crate::coordinator::group::StreamsStatus;
 use crate::grpc::admin::NotReady;
@@ -30,7 +30,7 @@ pub(super) fn describe(status: StreamsStatus) -> NotReady {
         ),
         StreamsStatus::ShutdownApplication => (
             "shutdown_application",
-            "a member has asked the whole application to shut down",
+            "a member has requested a shutdown of the whole application",
             "find the error in that member's log, and stop all instances before you start any of them again",
         ),
         StreamsStatus::AssignmentDelayed => (

@@ -11,7 +11,7 @@ use crate::base::ids::PartitionIndex;
 use crate::kafka_wire::Text;
 use crate::kafka_wire::messages::streams_group_describe::{Assignment, DescribedGroup, Member, Subtopology, TaskIds};
 
-/// What an assigned partition takes from the budget. This equals its cost in the assignment of a classic group.
+/// An assigned partition takes as much from the budget as one in the assignment of a classic group.
 const PARTITION_COST_BYTES: usize = 256;
 
 /// The topics that a Kafka Streams application reads.
