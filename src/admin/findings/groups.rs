@@ -1,4 +1,4 @@
-//! The findings about consumer groups and share groups.
+//! The findings about consumer groups, share groups and streams groups.
 //!
 //! Each coordinator reports the problems of its own groups (`group_lag/problems.rs`). A partition knows an open
 //! transaction only by its producer id, so this file looks up the transactional id in the reports of all nodes.
@@ -48,6 +48,9 @@ fn check_reports(reports: &[&GroupsReport], is_copied: &dyn Fn(&str) -> bool) ->
     // Only the first findings of each kind are shown, so the largest come first.
     problems.sort_by_key(|(problem, _)| Reverse(problem.records));
 
+    let not_ready_groups: BTreeSet<&String> =
+        problems.iter().filter(|(it, _)| it.kind() == ProblemKind::NotReady).map(|&(it, _)| &it.group).collect();
+
     // While a group moves to another coordinator, both may report it.
     let mut seen = BTreeSet::new();
     let mut findings = Vec::new();
@@ -64,7 +67,10 @@ fn check_reports(reports: &[&GroupsReport], is_copied: &dyn Fn(&str) -> bool) ->
                 Some(transaction) => Some(blocked(problem, transaction, stall_ms)),
                 None => (problem.duration_ms >= stall_ms).then(|| blocked_by_unknown(problem)),
             },
+            // No member of such a group has a task, so the advice to check the partition's owner would mislead.
+            ProblemKind::Stalled if not_ready_groups.contains(&problem.group) => None,
             ProblemKind::Stalled => Some(stalled(problem)),
+            ProblemKind::NotReady => not_ready(problem),
             ProblemKind::Deleted => Some(deleted(problem)),
             ProblemKind::ExpiringByTime => Some(expiring(problem, "retention.ms")),
             ProblemKind::ExpiringBySize => Some(expiring(problem, "retention.bytes")),
@@ -154,6 +160,22 @@ fn stalled(problem: &GroupProblem) -> Finding {
     new_finding(Id::GroupStalled, problem, &predicate)
         .with_named_command(&["group", "describe"], &[&problem.group])
         .with_hint(hint)
+}
+
+/// The finding names no topic. Its command shows them to a caller who may describe them.
+fn not_ready(problem: &GroupProblem) -> Option<Finding> {
+    let cause = problem.not_ready.as_ref()?;
+    let sentence = format!(
+        "Group {} has members, but has not been ready for {}, because {}.",
+        excerpt(&problem.group),
+        format_period(problem.duration_ms / 1_000),
+        cause.reason_text
+    );
+    let finding = Finding::new(Id::GroupNotReady, Resource::Group(problem.group.clone()), sentence)
+        .with_evidence("reason", &cause.reason)
+        .with_named_command(&["explain", "group"], &[&problem.group])
+        .with_hint(cause.hint.as_str());
+    Some(finding)
 }
 
 fn deleted(problem: &GroupProblem) -> Finding {
@@ -299,5 +321,15 @@ mod tests {
     fn a_transaction_that_may_have_been_committed_is_shown_and_not_aborted() {
         let expected = (Id::GroupBlocked, "dohle topic consume --partition 0 --offset 0 --limit 10 ledger".to_owned());
         assert_eq!(check_blocked(300_000, Vec::new()), [expected]);
+    }
+
+    #[test]
+    fn a_group_that_is_not_ready_is_not_also_stalled() {
+        let stalled = GroupProblem { kind: ProblemKind::Stalled as i32, group: "app".into(), ..Default::default() };
+        let kind = ProblemKind::NotReady as i32;
+        let not_ready = GroupProblem { kind, not_ready: Some(Default::default()), ..stalled.clone() };
+        let report = GroupsReport { problems: vec![stalled, not_ready], ..Default::default() };
+        let ids: Vec<Id> = check_reports(&[&report], &|_| false).iter().map(|finding| finding.id).collect();
+        assert_eq!(ids, [Id::GroupNotReady]);
     }
 }

@@ -129,6 +129,7 @@ findings! {
     // Groups.
     GroupBlocked "group_blocked" Warning,
     GroupStalled "group_stalled" Warning,
+    GroupNotReady "group_not_ready" Warning,
     GroupRecordsLost "group_records_lost" Warning,
     GroupRecordsExpiring "group_records_expiring" Warning,
     GroupWaiting "group_waiting" Advice,

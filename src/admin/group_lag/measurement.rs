@@ -106,6 +106,8 @@ pub(crate) struct Measurement {
     wall: WallMillis,
     /// The subscriptions by group and topic.
     pub subscriptions: BTreeMap<(Text, Text), Subscription>,
+    /// The streams groups that have members, but are not ready.
+    pub(super) not_ready: Vec<GroupActivity>,
     topics: BTreeMap<TopicId, TopicLogs>,
     /// The cursors of each partition, by position. Groups at the same position share one.
     cursors: BTreeMap<(TopicId, i32), BTreeMap<i64, Cursor>>,
@@ -123,6 +125,7 @@ impl Measurement {
         let omitted = measurement.add_commits(&state.positions);
         measurement.add_shares(image, state.shares, previous);
         measurement.add_members(&state.groups, &omitted);
+        measurement.not_ready = state.groups.into_iter().filter(|group| group.not_ready.is_some()).collect();
         let ages = measurement.add_cursors(image, previous);
         let queries = measurement.build_queries(image, &ages);
         (measurement, queries)

@@ -1,4 +1,5 @@
-//! Selects the positions of a measurement that are blocked, stalled or overtaken by retention.
+//! Selects the positions of a measurement that are blocked, stalled or overtaken by retention, and the streams groups
+//! that stay not ready.
 //!
 //! Only these travel to the node that derives the findings (`findings/groups.rs`), so a report stays small however many
 //! healthy groups there are.
@@ -8,6 +9,7 @@ use std::collections::BTreeMap;
 
 use super::fair_shares::truncate_fairly;
 use super::measurement::{Measurement, Position, Subscription};
+use crate::admin::not_ready;
 use crate::coordinator::transaction::LongTransaction;
 use crate::grpc::controller::{self as proto, GroupProblem, GroupsReport, ProblemKind};
 use crate::grpc::peer::Backlog;
@@ -54,6 +56,7 @@ pub(super) fn report(
             ..problem
         }));
     }
+    problems.extend(find_not_ready(measurement, thresholds));
 
     transactions.sort_by_key(|transaction| Reverse(transaction.open_ms));
     truncate_fairly(&mut transactions, MAX_REPORTED, |transaction| &transaction.owner);
@@ -65,6 +68,25 @@ pub(super) fn report(
         is_ending: transaction.is_ending,
     });
     GroupsReport { problems, transactions: transactions.collect(), stall_ms: thresholds.stall_ms }
+}
+
+/// Every application is not ready for a moment while its topics are created, so only a lasting state is a problem.
+fn find_not_ready(measurement: &Measurement, limits: Thresholds) -> Vec<GroupProblem> {
+    let mut found = Vec::new();
+    for group in &measurement.not_ready {
+        let Some((status, duration_ms)) = group.not_ready.filter(|(_, ms)| *ms >= limits.stall_ms) else { continue };
+        let problem = GroupProblem {
+            kind: ProblemKind::NotReady as i32,
+            group: group.id.to_string(),
+            has_members: true,
+            duration_ms,
+            not_ready: Some(not_ready::describe(status)),
+            ..Default::default()
+        };
+        found.push((group, problem));
+    }
+    truncate_fairly(&mut found, MAX_REPORTED, |(group, _)| &group.owner);
+    found.into_iter().map(|(_, problem)| problem).collect()
 }
 
 /// Returns one problem for each kind and blocking producer. It describes the first partition, and counts all of them.

@@ -6,7 +6,7 @@ use crate::admin::tests::healthy_image;
 use crate::base::clock::WallMillis;
 use crate::base::ledger::Owner;
 use crate::base::time::Millis;
-use crate::coordinator::group::{GroupActivity, GroupPosition};
+use crate::coordinator::group::{GroupActivity, GroupPosition, StreamsStatus};
 use crate::grpc::controller::ProblemKind;
 use crate::grpc::peer::{Backlog, BacklogQuery, BacklogsReply, Blocker, RecordSearch};
 
@@ -36,6 +36,7 @@ fn billing(occupied_ms: u64, unchanged_ms: u64) -> CoordinatorState {
         is_share: false,
         occupied_ms: Some(occupied_ms),
         topics,
+        not_ready: None,
     };
     let positions = vec![position("billing", 0, 4, unchanged_ms)];
     CoordinatorState { positions, groups: vec![activity], shares: Vec::new() }
@@ -84,6 +85,16 @@ fn a_group_is_stalled_only_if_its_members_its_offset_and_the_record_are_all_old(
     assert!(check(billing(LONG_MS, LONG_MS), None).is_empty(), "only markers are left");
     let never_commits = CoordinatorState { positions: Vec::new(), ..billing(LONG_MS, LONG_MS) };
     assert!(check(never_commits, Some(OLD)).is_empty(), "the position of such a group is unknown");
+}
+
+#[test]
+fn a_streams_group_is_reported_only_after_it_has_stayed_not_ready() {
+    let check = |not_ready_ms: u64| {
+        let mut state = billing(LONG_MS, 0);
+        state.groups[0].not_ready = Some((StreamsStatus::MissingInternalTopics, not_ready_ms));
+        kinds(&measure(state, None, 0, old_records))
+    };
+    assert_eq!((check(5), check(LONG_MS)), (Vec::new(), vec![ProblemKind::NotReady]));
 }
 
 #[test]
@@ -137,6 +148,7 @@ fn a_share_group_is_stalled_once_its_start_offset_has_been_seen_for_long() {
             is_share: true,
             occupied_ms: Some(LONG_MS),
             topics: None,
+            not_ready: None,
         }],
         shares: vec![ShareState {
             group: "jobs".into(),

@@ -6,7 +6,7 @@ use super::env::Env;
 use super::offsets::{GroupOffsets, TopicsInUse};
 use super::records::{GroupMetadataKey, OffsetsRecord};
 use super::share::ShareGroup;
-use super::streams::StreamsGroup;
+use super::streams::{StreamsGroup, StreamsStatus};
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::base::ledger::Owner;
@@ -26,6 +26,8 @@ pub(crate) struct Group {
     pub deleting_until: Option<Millis>,
     /// The time since which this coordinator has always seen members in the group.
     pub occupied_since: Option<Millis>,
+    /// The time since which this coordinator has always seen a streams group with members not ready.
+    pub not_ready_since: Option<Millis>,
 }
 
 /// The charges for one group while this broker coordinates it.
@@ -58,7 +60,21 @@ impl Group {
         let offsets = GroupOffsets::new(&id);
         let kind = GroupKind::Classic(ClassicGroup::new(id));
         let charges = GroupCharges::default();
-        Box::new(Self { kind, offsets, scheduled_at: None, charges, deleting_until: None, occupied_since: None })
+        Box::new(Self {
+            kind,
+            offsets,
+            scheduled_at: None,
+            charges,
+            deleting_until: None,
+            occupied_since: None,
+            not_ready_since: None,
+        })
+    }
+
+    /// Returns why the members of a streams group get no tasks.
+    pub fn not_ready_status(&self) -> Option<StreamsStatus> {
+        let GroupKind::Streams(group) = &self.kind else { return None };
+        group.not_ready_status()
     }
 
     /// Returns the number of members.

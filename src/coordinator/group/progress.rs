@@ -6,6 +6,7 @@ use super::env::Env;
 use super::kind::{Group, GroupKind};
 use super::offsets::TopicsInUse;
 use super::shard::{GroupCoordinatorShard, OffsetPosition};
+use super::streams::StreamsStatus;
 use crate::base::ledger::Owner;
 use crate::coordinator::steps::{Budget, Page, entries_from};
 use crate::kafka_wire::Text;
@@ -35,6 +36,8 @@ pub(crate) struct GroupActivity {
     pub occupied_ms: Option<u64>,
     /// The existing topics that the members subscribe to, or `None` if they could be any.
     pub topics: Option<BTreeSet<Text>>,
+    /// Why the members of a streams group get no tasks, and for how many milliseconds they have had none.
+    pub not_ready: Option<(StreamsStatus, u64)>,
 }
 
 impl GroupCoordinatorShard {
@@ -78,7 +81,8 @@ impl GroupCoordinatorShard {
                     GroupKind::Share(share) => share.owner(),
                     _ => group.charges.last_joined.clone().unwrap_or_default(),
                 };
-                items.push(GroupActivity { id: id.clone(), owner, is_share, occupied_ms, topics });
+                let not_ready = group.not_ready_status().zip(group.not_ready_since.map(|at| env.now.ms_since(at)));
+                items.push(GroupActivity { id: id.clone(), owner, is_share, occupied_ms, topics, not_ready });
             }
         }
         Page { items, next: None }

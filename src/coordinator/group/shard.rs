@@ -224,6 +224,7 @@ impl GroupCoordinatorShard {
         let Some(group) = self.by_id.get_mut(id) else { return };
         group.update_charges(env, id);
         group.occupied_since = (group.size() > 0).then_some(group.occupied_since.unwrap_or(env.now));
+        group.not_ready_since = group.not_ready_status().and(group.not_ready_since.or(Some(env.now)));
         let next = group.next_deadline().map(|at| at.max(not_before));
         let previous = std::mem::replace(&mut group.scheduled_at, next);
         if previous != next {

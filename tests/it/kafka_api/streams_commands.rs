@@ -13,12 +13,13 @@ use super::admin::{create, topic};
 use super::coordinators::group_coordinator;
 use super::wire::{WireClient, batch};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json, json_at};
+use crate::health::{dohle, json, json_at, wait_for_output};
 use crate::process::{DOHLE, http_text, poll_until};
 
 const GROUP: &str = "wordcount";
 
-const SETTINGS: [&str; 4] = [
+const SETTINGS: [&str; 5] = [
+    "dohle.findings.group.stall.ms=1",
     "offsets.topic.num.partitions=1",
     "group.streams.initial.rebalance.delay.ms=0",
     "group.streams.max.session.timeout.ms=600000",
@@ -113,7 +114,7 @@ fn check_not_ready(cluster: &Cluster) {
     let (_, text) = dohle(cluster, 1, "group describe wordcount");
     assert!(text.contains("note: the group is not ready; `dohle explain group wordcount` shows why"), "{text}");
 
-    let (_, text) = dohle(cluster, 1, "explain group wordcount");
+    let text = wait_for_output(cluster, 1, "explain group wordcount", 0, "has members, but has not been ready for ");
     let expected = "wordcount is not ready, because a source topic does not exist.\n  \
                     detail: Source topics words are missing.\n  hint: create the missing topics";
     assert!(text.contains(expected), "{text}");

@@ -2,6 +2,7 @@
 
 use super::group::StreamsGroup;
 use super::state::StreamsMember;
+use super::status::StreamsStatus;
 use super::task::{AssignedTask, Role, group_by_subtopology};
 use super::topology::{Layout, Topology, resolve};
 use crate::coordinator::Reply;
@@ -23,6 +24,12 @@ impl StreamsGroup {
             return "NotReady";
         }
         assignment_state(state.metadata.group, state.assignment, state.members.values().map(|member| &member.current))
+    }
+
+    /// Returns the problem of the group's topics that keeps its members from getting tasks.
+    pub(crate) fn not_ready_status(&self) -> Option<StreamsStatus> {
+        let (status, _) = self.layout.as_ref()?.not_ready.as_ref()?;
+        (!self.is_empty()).then_some(*status)
     }
 
     /// Describes the group and its members, or returns an error if the description does not fit in `budget`.
