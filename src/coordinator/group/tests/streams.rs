@@ -231,6 +231,39 @@ fn assignments_wait_for_the_initial_delay_and_for_the_interval() {
 }
 
 #[test]
+fn tasks_are_repeated_after_a_lost_response_but_not_just_before_a_new_assignment() {
+    let mut shard = TestShard::new();
+    let mut first = Thread::new("a", "p");
+    let mut second = Thread::new("b", "q");
+    first.heartbeat(&mut shard);
+    second.heartbeat(&mut shard);
+    first.heartbeat(&mut shard);
+    first.heartbeat(&mut shard);
+    second.lose_response(&mut shard);
+    second.heartbeat(&mut shard);
+    assert_eq!(second.active, BTreeSet::from([2]));
+
+    // The third member takes its task from the first, so the second only gets a new epoch.
+    shard.settings.streams.assignment_interval_ms = 1_000;
+    Thread::new("c", "r").heartbeat(&mut shard);
+    second.active.clear();
+    assert_eq!(second.heartbeat(&mut shard).active_tasks, None);
+    shard.advance(1_000);
+    second.heartbeat(&mut shard);
+    assert_eq!(second.active, BTreeSet::from([2]));
+}
+
+#[test]
+fn an_application_waits_for_its_source_topics_as_long_as_on_kafka() {
+    let mut shard = TestShard::new();
+    shard.delete_topic(ORDERS);
+    let mut thread = Thread::new("a", "p");
+    assert_eq!(thread.heartbeat(&mut shard).heartbeat_interval_ms, 5_000);
+    shard.create_topic(10, "orders", 3);
+    assert_eq!(thread.heartbeat(&mut shard).heartbeat_interval_ms, 200);
+}
+
+#[test]
 fn a_task_moves_after_its_revocation_and_old_epochs_commit_only_for_tasks_held_since() {
     let mut shard = TestShard::new();
     shard.settings.streams.standby_replicas = 1;
