@@ -96,7 +96,12 @@ impl StreamsGroup {
 
         // A client reports its tasks after every failure, so a difference may mean that it has missed a response.
         let has_other_tasks = owned.is_some_and(|owned| !owned.iter().eq(current.assigned.keys()));
-        if is_join || is_changed || has_other_tasks {
+
+        // A member that knows its epoch and has nothing to revoke can only have missed additional tasks. If a new
+        // assignment is about to follow, it gets them with that one, as it would on Kafka.
+        let is_assignment_near = delay.is_some() && self.target_error.is_none();
+        let can_wait = is_assignment_near && request.member_epoch == current.epoch && current.revoking.is_empty();
+        if is_join || is_changed || has_other_tasks && !can_wait {
             response.active_tasks = Some(list_tasks(current, Role::Active));
             response.standby_tasks = Some(list_tasks(current, Role::Standby));
             response.warmup_tasks = Some(Vec::new());
@@ -275,7 +280,7 @@ impl StreamsGroup {
         Err(GroupError::new(ErrorCode::FencedMemberEpoch, message))
     }
 
-    /// Moves a member towards its target assignment. Returns whether its assigned tasks changed.
+    /// Moves a member towards its target assignment. Returns whether its epoch or its assigned tasks changed.
     fn reconcile(
         &mut self,
         env: &mut Env<'_>,
@@ -303,7 +308,7 @@ impl StreamsGroup {
         if next == member.current {
             return Ok(false);
         }
-        let is_changed = next.assigned != member.current.assigned;
+        let is_changed = next.epoch != member.current.epoch || next.assigned != member.current.assigned;
         let must_revoke = next.state == MemberState::UnrevokedPartitions;
         let deadline = must_revoke.then(|| env.now.plus(member.rebalance_timeout_ms()));
         self.write(env, vec![Change::Current(id.clone(), Some(next))])?;
