@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::endpoints::Endpoints;
 use super::state::{Change, StreamsState};
+use super::status::StreamsStatus;
 use super::topology::{Layout, Topology, resolve};
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
@@ -21,6 +22,10 @@ use crate::coordinator::group::records::{self, GroupMetadataKey, OffsetsRecord};
 use crate::coordinator::log::write_in_chunks;
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::configs::ConfigScope;
+
+/// The default heartbeat interval while source topics are missing. Kafka Streams stops with an error if they are still
+/// missing after two intervals, so the usual short interval would leave almost no time to create them.
+const MISSING_SOURCES_INTERVAL_MS: u64 = 5_000;
 
 /// A group whose coordinator assigns the tasks of a Kafka Streams application (KIP-1071).
 pub(crate) struct StreamsGroup {
@@ -270,10 +275,15 @@ impl StreamsGroup {
         self.config(env, key!("streams.session.timeout.ms")).unwrap_or(env.settings.streams.session_timeout_ms)
     }
 
-    pub(super) fn heartbeat_interval_ms(&self, env: &Env<'_>) -> u64 {
+    pub(super) fn heartbeat_interval_ms(&self, env: &Env<'_>, layout: &Layout) -> u64 {
         let configured = self.config(env, key!("streams.heartbeat.interval.ms"));
         let configured = configured.or(env.settings.streams.heartbeat_interval_ms);
-        configured.unwrap_or_else(|| default_heartbeat_interval_ms(self.size()))
+        configured.unwrap_or_else(|| match layout.not_ready {
+            Some((StreamsStatus::MissingSourceTopics, _)) => {
+                MISSING_SOURCES_INTERVAL_MS.min(self.session_timeout_ms(env) / 3)
+            }
+            _ => default_heartbeat_interval_ms(self.size()),
+        })
     }
 
     pub(super) fn assignment_interval_ms(&self, env: &Env<'_>) -> u64 {

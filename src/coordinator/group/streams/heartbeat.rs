@@ -89,7 +89,7 @@ impl StreamsGroup {
         let mut response = StreamsGroupHeartbeatResponse {
             member_id: id.clone(),
             member_epoch: current.epoch,
-            heartbeat_interval_ms: self.heartbeat_interval_ms(env) as i32,
+            heartbeat_interval_ms: self.heartbeat_interval_ms(env, &layout) as i32,
             status: Some(self.list_statuses(&id, &topology, &layout, delay.as_deref())),
             ..Default::default()
         };
