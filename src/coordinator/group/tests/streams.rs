@@ -313,6 +313,26 @@ fn a_fenced_member_rejoins_and_one_that_changes_its_process_starts_without_tasks
 }
 
 #[test]
+fn another_principal_cannot_make_a_stale_member_look_current() {
+    let mut shard = TestShard::new();
+    let mut planted = Thread { changelog: "planted", ..Thread::new("a", "p") }.request();
+    planted.topology.as_mut().unwrap().epoch = 1;
+    shard.owner = Owner::new("User:mallory");
+    send(&mut shard, &planted);
+
+    // A stale member does not create the group's topics. Mallory therefore joins under its id, with her topology.
+    let mut victim = Thread::new("a", "p");
+    shard.owner = Owner::new("User:ada");
+    assert!(has_status(&victim.heartbeat(&mut shard), StreamsStatus::StaleTopology));
+    shard.owner = Owner::new("User:mallory");
+    send(&mut shard, &planted);
+
+    shard.owner = Owner::new("User:ada");
+    assert_eq!(victim.heartbeat(&mut shard).error_code, ErrorCode::FencedMemberEpoch);
+    assert!(has_status(&victim.heartbeat(&mut shard), StreamsStatus::StaleTopology));
+}
+
+#[test]
 fn invalid_requests_change_nothing() {
     let mut shard = TestShard::new();
     let mut thread = Thread::new("a", "p");
