@@ -117,7 +117,14 @@ impl StreamsGroup {
 
     /// Checks that the sender of a request is a member or may become one, and returns its id.
     fn identify_sender(&self, env: &Env<'_>, request: &Request) -> Result<Text, GroupError> {
-        if let Some((id, _)) = self.state.members.get_key_value(&request.member_id) {
+        if let Some((id, member)) = self.state.members.get_key_value(&request.member_id) {
+            // Only a join shows which topology a principal wants. Continuing another principal's member would create
+            // that principal's topics with the sender's permissions. A member that joined an open cluster is exempt.
+            if request.member_epoch > JOIN_EPOCH && !member.owner.is_cluster() && member.owner != env.owner {
+                let message = "Another principal has joined with this member id. The member must abandon all its tasks \
+                               and rejoin.";
+                return Err(GroupError::new(ErrorCode::FencedMemberEpoch, message));
+            }
             return Ok(id.clone());
         }
         if request.member_epoch != JOIN_EPOCH {
