@@ -8,8 +8,7 @@ use super::group_events::GroupEventCounts;
 use crate::base::clock::WallMillis;
 use crate::base::time::Millis;
 use crate::coordinator::Reply;
-use crate::coordinator::group::{Diagnosis, Env, GroupCoordinatorShard, GroupEvent};
-use crate::kafka_wire::budget::ResponseBudget;
+use crate::coordinator::group::{Diagnosis, GroupCoordinatorShard, GroupEvent};
 use crate::kafka_wire::{ErrorCode, Text};
 
 /// A snapshot of a group's state and recent events on its coordinator.
@@ -35,7 +34,7 @@ impl Coordinators<'_> {
         let report = shard.submit(move |groups, env| {
             Reply::now(groups.diagnose(&id).map(|Reply { response, after }| GroupReport {
                 now: env.now,
-                topics: if response.not_ready.is_some() { list_topics(groups, env, &id) } else { BTreeSet::new() },
+                topics: response.not_ready.iter().flat_map(|_| groups.streams_topics(&id)).collect(),
                 diagnosis: response,
                 is_committed: after.is_none_or(|last| last < partition.replay_range(None).high_watermark),
                 events: context.events.lock().recent(&id),
@@ -47,17 +46,4 @@ impl Coordinators<'_> {
     pub(crate) fn group_event_counts(self) -> GroupEventCounts {
         self.set.groups.shared.events.lock().counts.clone()
     }
-}
-
-/// Returns all topics of a streams group's topology, or none if the group is too large to describe.
-fn list_topics(groups: &GroupCoordinatorShard, env: &Env<'_>, id: &Text) -> BTreeSet<Text> {
-    let group = groups.describe_streams_group(env, id, &ResponseBudget::default()).response;
-    let mut topics = BTreeSet::new();
-    for subtopology in group.topology.and_then(|topology| topology.subtopologies).unwrap_or_default() {
-        topics.extend(subtopology.source_topics);
-        topics.extend(subtopology.repartition_sink_topics);
-        topics.extend(subtopology.repartition_source_topics.into_iter().map(|topic| topic.name));
-        topics.extend(subtopology.state_changelog_topics.into_iter().map(|topic| topic.name));
-    }
-    topics
 }

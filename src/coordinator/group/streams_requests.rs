@@ -89,6 +89,14 @@ impl GroupCoordinatorShard {
         Reply { response, after: self.written_at(id) }
     }
 
+    /// Returns the topics that the statuses of a streams group may name. Unlike a description, this visits no member.
+    pub(crate) fn streams_topics(&self, id: &Text) -> Vec<Text> {
+        match self.by_id.get(id).map(|group| &group.kind) {
+            Some(GroupKind::Streams(group)) => group.topics(),
+            _ => Vec::new(),
+        }
+    }
+
     pub(super) fn apply_to_streams_group(&mut self, offset: Offset, id: &Text, change: Change) {
         // A record replaces a group of any other kind, because compaction may have removed that group's tombstones.
         if !change.is_tombstone() {

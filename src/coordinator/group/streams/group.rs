@@ -164,6 +164,11 @@ impl StreamsGroup {
         }
     }
 
+    /// Returns every topic of the topology. A topic may be repeated.
+    pub fn topics(&self) -> Vec<Text> {
+        self.state.topology.iter().flat_map(|topology| topology.topics()).cloned().collect()
+    }
+
     /// Returns the tombstones that delete the group.
     pub fn tombstones(&self) -> Vec<OffsetsRecord> {
         let members = self.state.members.keys().flat_map(Change::member_tombstones);

@@ -119,6 +119,11 @@ impl Topology {
         let changelogs = self.value.subtopologies.iter().flat_map(|it| &it.state_changelog_topics);
         self.input_topics().chain(changelogs.map(|topic| &topic.name))
     }
+
+    /// Returns every topic that the topology names. A topic may be repeated.
+    pub(super) fn topics(&self) -> impl Iterator<Item = &Text> {
+        self.required_topics().chain(self.value.subtopologies.iter().flat_map(|it| &it.repartition_sink_topics))
+    }
 }
 
 impl Size {

@@ -184,6 +184,7 @@ fn a_group_gets_tasks_once_its_internal_topics_exist_and_stays_stable_after_a_fa
     let joined = send(&mut shard, &thread.request());
     assert!(has_status(&joined.response, StreamsStatus::MissingInternalTopics));
     assert_eq!(joined.missing_topics[0].name, "store");
+    assert_eq!(shard.groups.streams_topics(&"g".into()), [Text::from("orders"), Text::from("store")]);
     assert_eq!(thread.heartbeat(&mut shard).member_epoch, 2);
 
     shard.fail_over();

@@ -173,7 +173,7 @@ fn describe_streams(
 }
 
 /// Returns the name of every topic in a streams group's topology.
-pub(super) fn described_topics(topology: &Topology) -> impl Iterator<Item = &Text> {
+fn described_topics(topology: &Topology) -> impl Iterator<Item = &Text> {
     topology.subtopologies.iter().flatten().flat_map(|subtopology| {
         let internal = subtopology.repartition_source_topics.iter().chain(&subtopology.state_changelog_topics);
         let named = subtopology.source_topics.iter().chain(&subtopology.repartition_sink_topics);

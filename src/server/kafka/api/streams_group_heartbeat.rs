@@ -25,15 +25,12 @@ use futures_util::TryFutureExt;
 use tokio::time::Instant;
 
 use super::create_topics::{METADATA_TOPIC, create_automatically, hide_collision, new_topic};
-use super::describe_groups::described_topics;
 use crate::base::quote::{excerpt, shorten};
 use crate::config::key;
 use crate::controller::{NewTopic, RejectionCode};
 use crate::coordinator::Reply;
 use crate::coordinator::group::{ClientInfo, Env, GroupCoordinatorShard, StreamsHeartbeat, StreamsStatus};
-use crate::kafka_wire::budget::ResponseBudget;
 use crate::kafka_wire::messages::create_topics::CreatableTopic;
-use crate::kafka_wire::messages::streams_group_describe::Topology as StoredTopology;
 use crate::kafka_wire::messages::streams_group_heartbeat::{
     Status, StreamsGroupHeartbeatRequest, StreamsGroupHeartbeatResponse, Topology,
 };
@@ -67,8 +64,8 @@ pub(crate) fn handle(
     let group = request.group_id.clone();
     let pending = validate(&context, &request).map(|()| submit(&context, request));
     let responded = async move {
-        let (mut heartbeat, stored) = pending?.await.map_err(to_api_error)?;
-        hide_denied_topics(&context, &mut heartbeat, stored.as_ref());
+        let (mut heartbeat, topics) = pending?.await.map_err(to_api_error)?;
+        hide_denied_topics(&context, &mut heartbeat, &topics);
 
         let StreamsHeartbeat { mut response, missing_topics } = heartbeat;
         if !missing_topics.is_empty()
@@ -158,11 +155,11 @@ fn check_topic_names(context: &RequestContext, topology: &Topology) -> Result<()
 }
 
 /// Passes the heartbeat to the coordinator. If ACLs are enforced and a status may name topics, the result includes the
-/// group's topology, from the same step.
+/// topics of the group's topology, from the same step.
 fn submit(
     context: &RequestContext,
     request: StreamsGroupHeartbeatRequest,
-) -> impl Future<Output = Result<(StreamsHeartbeat, Option<StoredTopology>), ErrorCode>> + use<> {
+) -> impl Future<Output = Result<(StreamsHeartbeat, Vec<Text>), ErrorCode>> + use<> {
     let group = request.group_id.clone();
     let client_id = context.header.client_id.clone().unwrap_or_default();
     let host = context.client_host();
@@ -171,12 +168,12 @@ fn submit(
     context.call_group(&group, move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
         let client = ClientInfo { id: &client_id, host: &host, topic_filter: topic_filter.as_ref(), matches: None };
         let Reply { response: heartbeat, after } = groups.streams_heartbeat(env, client, &request);
-        let stored = if is_enforced && heartbeat.response.status.iter().flatten().any(is_about_topics) {
-            groups.describe_streams_group(env, &request.group_id, &ResponseBudget::default()).response.topology
+        let topics = if is_enforced && heartbeat.response.status.iter().flatten().any(is_about_topics) {
+            groups.streams_topics(&request.group_id)
         } else {
-            None
+            Vec::new()
         };
-        Reply { response: (heartbeat, stored), after }
+        Reply { response: (heartbeat, topics), after }
     })
 }
 
@@ -190,7 +187,7 @@ fn is_about_topics(status: &Status) -> bool {
 }
 
 /// Removes the names of topics that the client may not describe.
-fn hide_denied_topics(context: &RequestContext, heartbeat: &mut StreamsHeartbeat, stored: Option<&StoredTopology>) {
+fn hide_denied_topics(context: &RequestContext, heartbeat: &mut StreamsHeartbeat, topics: &[Text]) {
     if !context.access().is_enforced() {
         return;
     }
@@ -201,8 +198,7 @@ fn hide_denied_topics(context: &RequestContext, heartbeat: &mut StreamsHeartbeat
     }
 
     // A detail is free text that can name any topic of the group, so the client needs permission for all of them.
-    let known = stored.filter(|topology| topology.subtopologies.is_some());
-    let may_describe_all = known.is_some_and(|topology| described_topics(topology).all(is_visible));
+    let may_describe_all = !topics.is_empty() && topics.iter().all(is_visible);
     if !may_describe_all {
         heartbeat.missing_topics.clear();
         for status in heartbeat.response.status.iter_mut().flatten().filter(|status| is_about_topics(status)) {
