@@ -125,7 +125,7 @@ impl ServerTls {
             let files = source.settings.read_files(&*source.world.disk)?;
             if files == previous { Ok(()) } else { source.load_replacement(files, &previous).map(drop) }
         };
-        self.reloader.worker.call(check).await
+        self.reloader.worker.compute(check).await
     }
 
     /// Reloads the key store and trust store now. If this fails, the previous configuration stays in use.
