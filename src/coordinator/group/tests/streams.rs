@@ -395,6 +395,31 @@ fn endpoints_are_sent_again_after_a_failover_and_after_a_member_has_left() {
 }
 
 #[test]
+fn outdated_endpoints_are_withdrawn_until_a_sender_has_room_for_the_new_list() {
+    let mut shard = TestShard::new();
+    let mut first = Thread::new("a", "p").with_endpoint();
+    let mut second = Thread::new("b", "q").with_endpoint();
+    shard.owner = Owner::new("User:ada");
+    first.heartbeat(&mut shard);
+    shard.owner = Owner::new("User:bob");
+    second.heartbeat(&mut shard);
+    assert_eq!(second.endpoints.len(), 2);
+    shard.owner = Owner::new("User:ada");
+    first.heartbeat(&mut shard);
+    first.leave(&mut shard);
+
+    // Ada pays for the old list, so replacing it gives Bob no room.
+    shard.owner = Owner::new("User:bob");
+    shard.totals = Totals::new(u64::MAX, 1, 0);
+    assert_eq!(second.heartbeat(&mut shard).partitions_by_user_endpoint, Some(Vec::new()));
+
+    // No time passes, so the rejection must not delay a sender that has room.
+    shard.totals = Totals::unlimited();
+    second.heartbeat(&mut shard);
+    assert_eq!(second.endpoints.len(), 1);
+}
+
+#[test]
 fn an_empty_classic_group_becomes_a_streams_group_and_back_with_its_offsets() {
     let mut shard = TestShard::new();
     let member = shard.stable_group(1).remove(0);
