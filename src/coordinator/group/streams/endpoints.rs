@@ -25,7 +25,7 @@ const MAX_LIST_BYTES: usize = 4 * 1024 * 1024;
 /// Throttles rebuilding, which each member causes during a rebalance: a list is kept for 1 ms per this many bytes.
 const BYTES_BUILT_PER_MS: usize = 10_000;
 
-/// The epoch of the empty list of a group whose members have no endpoints.
+/// The epoch of every empty list.
 const EMPTY_EPOCH: i32 = 0;
 
 #[derive(Default)]
@@ -33,6 +33,8 @@ pub(super) struct Endpoints {
     list: Option<EndpointList>,
     is_current: bool,
     next_build: Millis,
+    /// The size of the last list that did not fit, and the time until which a build requires room for that size.
+    refused: Option<(usize, Millis)>,
     /// The epoch of the last list that had entries.
     last_epoch: Option<i32>,
 }
@@ -55,29 +57,40 @@ impl Endpoints {
         self.list.as_ref().map(|list| (&list.owner, list.bytes))
     }
 
-    /// Rebuilds the list if it is out of date. If there is no room for the new one, a later call tries again.
+    /// Rebuilds the list if it is out of date. If the sender has no room for the new one, the list is empty until a
+    /// sender has, so that queries find no endpoint instead of a wrong one.
     pub fn refresh(&mut self, env: &mut Env<'_>, state: &StreamsState, topology: &Topology, layout: &Layout) {
         if self.is_current || env.now < self.next_build {
             return;
         }
+        if let Some((bytes, until)) = self.refused
+            && env.now < until
+            && env.totals.groups.admit_growth(&env.owner, bytes).is_err()
+        {
+            return;
+        }
         let mut builder = ListBuilder { topology, layout, bytes: 0 };
         let entries = builder.build(state).unwrap_or_default();
-        self.next_build = env.now.plus((builder.bytes / BYTES_BUILT_PER_MS) as u64);
 
         let bytes = if entries.is_empty() { 0 } else { builder.bytes };
         let released = self.charge().map_or(0, |(owner, bytes)| env.own_bytes(owner, bytes));
         if env.totals.groups.admit_growth(&env.owner, bytes.saturating_sub(released)).is_err() {
-            self.next_build = env.now.plus(RETRY_BACKOFF_MS);
+            self.refused = Some((bytes, env.now.plus(RETRY_BACKOFF_MS)));
+            let owner = env.owner.clone();
+            self.list = Some(EndpointList { epoch: EMPTY_EPOCH, entries: Vec::new(), owner, bytes: 0 });
             return;
         }
+        self.refused = None;
+        self.next_build = env.now.plus((builder.bytes / BYTES_BUILT_PER_MS) as u64);
         let epoch = if entries.is_empty() { EMPTY_EPOCH } else { self.next_epoch(env) };
         self.list = Some(EndpointList { epoch, entries, owner: env.owner.clone(), bytes });
         self.is_current = true;
     }
 
-    /// Completes the response to a member that has the list of `known_epoch`.
+    /// Completes the response to a member that has the list of `known_epoch`. Outdated entries are never sent.
     pub fn add_to(&self, response: &mut StreamsGroupHeartbeatResponse, known_epoch: i32) {
-        let newer = self.list.as_ref().filter(|list| list.epoch != known_epoch);
+        let valid = self.list.as_ref().filter(|list| self.is_current || list.entries.is_empty());
+        let newer = valid.filter(|list| list.epoch != known_epoch);
         response.endpoint_information_epoch = newer.map_or(known_epoch, |list| list.epoch);
         response.partitions_by_user_endpoint = newer.map(|list| list.entries.clone());
     }
