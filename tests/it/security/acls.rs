@@ -394,19 +394,28 @@ fn streams_group_creates_and_shows_only_the_topics_that_the_caller_may() {
     let detail = member.status(&mut alice, MISSING_INTERNAL_TOPICS);
     assert!(detail.ends_with("; Unauthorized to CREATE on topics g-changelog."), "{detail}");
 
-    // A heartbeat without a topology names no topic, so anyone who may read the group can send it.
+    assert_eq!(member.heartbeat(&mut bob).error_code, ErrorCode::FencedMemberEpoch);
+
+    // A heartbeat without a topology names no topic, so a member can still send it after it has lost a permission.
+    test.allow("bob", Describe, (Topic, "orders"));
+    test.allow("bob", Describe, (Topic, "g-changelog"));
+    member = Member::new("g", vec![stateful("orders", "g-changelog")]);
+    assert_eq!(member.heartbeat(&mut bob).error_code, OK);
+    test.add_acl(Effect::Deny, "bob", Describe, (Topic, "orders"));
     let detail = member.status(&mut bob, MISSING_INTERNAL_TOPICS);
     assert_eq!(detail, "The group uses topics that the client is not authorized to describe.");
     assert_eq!(describe_group(&mut bob, "g").error_code, TopicAuthorizationFailed);
     assert_eq!(describe_group(&mut alice, "g").group_state, "NotReady");
 
     test.allow("alice", Create, (Topic, "g-changelog"));
+    member = Member::new("g", vec![stateful("orders", "g-changelog")]);
     member.wait_for_tasks(&mut alice, 1);
 
     // The coordinator sends the endpoints to a member whose copy has another epoch.
     member.request.endpoint_information_epoch = -1;
     assert!(format!("{:?}", member.heartbeat(&mut alice)).contains("orders"));
-    let response = member.heartbeat(&mut bob);
+    test.add_acl(Effect::Deny, "alice", Describe, (Topic, "orders"));
+    let response = member.heartbeat(&mut alice);
     assert_eq!(response.error_code, OK);
     assert!(!format!("{response:?}").contains("orders"), "{response:?}");
 }
