@@ -414,8 +414,8 @@ mod tests {
 
     #[test]
     fn thirty_thousand_topics_fit_without_synonyms_and_documentation() {
-        let listed = table::topic().iter().filter(|key| key.default() != Value::Unset);
-        let configs = listed.map(|key| DescribeConfigsResourceResult {
+        let listed: Vec<_> = table::topic().iter().filter(|key| key.default() != Value::Unset).collect();
+        let configs = listed.iter().map(|key| DescribeConfigsResourceResult {
             name: Text::from_static(key.name),
             value: value(key, &key.default()),
             ..Default::default()
