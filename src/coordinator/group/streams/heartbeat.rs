@@ -98,10 +98,11 @@ impl StreamsGroup {
         let has_other_tasks = owned.is_some_and(|owned| !owned.iter().eq(current.assigned.keys()));
 
         // A member that knows its epoch and has nothing to revoke can only have missed additional tasks. If a new
-        // assignment is about to follow, it gets them with that one, as it would on Kafka.
-        let is_assignment_near = delay.is_some() && self.target_error.is_none();
-        let can_wait = is_assignment_near && request.member_epoch == current.epoch && current.revoking.is_empty();
-        if is_join || is_changed || has_other_tasks && !can_wait {
+        // assignment is about to follow, it gets them with that one, as it would on Kafka. It does not report its tasks
+        // again, so they are repeated for as long as that assignment cannot be stored.
+        let can_wait = delay.is_some() && request.member_epoch == current.epoch && current.revoking.is_empty();
+        let must_repeat = (has_other_tasks && !can_wait) || self.target_error.is_some();
+        if is_join || is_changed || must_repeat {
             response.active_tasks = Some(list_tasks(current, Role::Active));
             response.standby_tasks = Some(list_tasks(current, Role::Standby));
             response.warmup_tasks = Some(Vec::new());

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use super::harness::*;
 use crate::base::ids::ProducerId;
 use crate::base::ledger::Owner;
+use crate::coordinator::AppendError;
 use crate::coordinator::group::{ClientInfo, GroupCoordinatorShard, StreamsHeartbeat, StreamsStatus};
 use crate::coordinator::tests::fixtures::compact;
 use crate::coordinator::totals::Totals;
@@ -234,6 +235,7 @@ fn assignments_wait_for_the_initial_delay_and_for_the_interval() {
 #[test]
 fn tasks_are_repeated_after_a_lost_response_but_not_just_before_a_new_assignment() {
     let mut shard = TestShard::new();
+    shard.advance(1); // an assignment with timestamp 0 counts as none
     let mut first = Thread::new("a", "p");
     let mut second = Thread::new("b", "q");
     first.heartbeat(&mut shard);
@@ -249,6 +251,12 @@ fn tasks_are_repeated_after_a_lost_response_but_not_just_before_a_new_assignment
     Thread::new("c", "r").heartbeat(&mut shard);
     second.active.clear();
     assert_eq!(second.heartbeat(&mut shard).active_tasks, None);
+
+    shard.advance(1_000);
+    shard.log.error = Some(AppendError::NotAvailable);
+    assert!(second.heartbeat(&mut shard).active_tasks.is_some(), "the tasks wait for an assignment that has failed");
+    shard.log.error = None;
+    second.active.clear();
     shard.advance(1_000);
     second.heartbeat(&mut shard);
     assert_eq!(second.active, BTreeSet::from([2]));
