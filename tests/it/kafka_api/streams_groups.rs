@@ -175,6 +175,7 @@ fn a_group_creates_its_internal_topics_becomes_stable_and_commits() {
         || member.heartbeat(&mut wire).error_code,
         |code| *code == ErrorCode::UnsupportedVersion,
     );
+    assert_eq!(member.heartbeat(&mut wire).error_message, None);
     assert_eq!(describe_group(&mut wire, "app").error_code, ErrorCode::UnsupportedVersion);
 }
 

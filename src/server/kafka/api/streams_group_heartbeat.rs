@@ -78,7 +78,8 @@ pub(crate) fn handle(
     };
     responded.unwrap_or_else(|error: ApiError| StreamsGroupHeartbeatResponse {
         error_code: error.code,
-        error_message: Some(error.message),
+        // As in Kafka, a message that would only repeat the code is left out.
+        error_message: Some(error.message).filter(|message| message.as_str() != error.code.message()),
         ..Default::default()
     })
 }
