@@ -134,6 +134,10 @@ pub(super) const SERVER: &[Key] = &scoped(
             "Maximum length of a group id or a transactional id, and of each name that a group stores for a member. \
              Longer ones let a client slow down the other users of its coordinator.",
         ),
+        long("dohle.coordinator.min.byte.rate", MIB).at_least(1).doc(
+            "Lowest rate, in bytes per second, to which a user's producer_byte_rate limits its writes to each internal \
+             topic. The default fits about 10,000 committed offsets per second.",
+        ),
         // Classic groups, where the group leader computes the assignment.
         int("group.initial.rebalance.delay.ms", 3 * SECOND)
             .at_least(0)

@@ -14,6 +14,7 @@ use crate::base::shared_work::SharedWork;
 use crate::base::sync::Mutex;
 use crate::broker::Partitions;
 use crate::broker::controller_client::link::SubmitError;
+use crate::config::{ResolvedConfig, key};
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::registry::Registry;
 use crate::coordinator::share::ShareCoordinatorShard;
@@ -96,8 +97,9 @@ pub struct ShardTable<C: ShardStateMachine> {
 type Shards<C> = BTreeMap<PartitionIndex, Arc<Shard<C>>>;
 
 impl<C: ShardStateMachine> ShardTable<C> {
-    pub(in crate::broker) fn new(context: Arc<BrokerContext>, shared: C::Context) -> Self {
-        let (updates, shards, topics, metadata_changed, alarm, write_rates) = Default::default();
+    pub(in crate::broker) fn new(context: Arc<BrokerContext>, shared: C::Context, node: &ResolvedConfig) -> Self {
+        let (updates, shards, topics, metadata_changed, alarm) = Default::default();
+        let write_rates = Arc::new(WriteRates::new(node.number(key!("dohle.coordinator.min.byte.rate")) as f64));
         Self { context, shared: Arc::new(shared), updates, shards, topics, metadata_changed, alarm, write_rates }
     }
 

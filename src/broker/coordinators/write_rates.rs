@@ -3,8 +3,8 @@
 //! A record can be thousands of times as large as the part of a request that causes it, and brokers write some records
 //! on a client's behalf. The limit therefore counts records where they are appended, and not requests.
 //!
-//! The rate is the user's `producer_byte_rate`, but at least [`MIN_BYTES_PER_SECOND`]. Its bucket is separate from that
-//! of Produce requests, so a producer at its limit delays no commit. A user without that quota has no limit.
+//! The rate is the user's `producer_byte_rate`, but at least `dohle.coordinator.min.byte.rate`. Its bucket is separate
+//! from that of Produce requests, so a producer at its limit delays no commit. A user without that quota has no limit.
 
 use std::time::Duration;
 
@@ -19,10 +19,6 @@ use crate::metadata::quotas::{QuotaKind, Quotas};
 use crate::security::Principal;
 use crate::security::quota::{self, Buckets, Limit, Windows};
 
-/// The lowest limit, which fits about 10,000 offsets. A consumer often has a tiny `producer_byte_rate`, because in
-/// Kafka that quota does not affect it.
-const MIN_BYTES_PER_SECOND: f64 = 1024.0 * 1024.0;
-
 /// A principal may write ten seconds' worth at once, because a large group rewrites its state when it rebalances.
 const BURST: Windows = Windows { count: 1.0, seconds: 10.0 };
 
@@ -33,13 +29,18 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 ///
 /// Each topic has its own, because a busy share group writes as often as it may. It would otherwise use up the rate,
 /// and make its user's commits and transactions fail.
-#[derive(Default)]
 pub(super) struct WriteRates {
+    /// The lowest limit. A consumer often has a tiny `producer_byte_rate`, because in Kafka that does not affect it.
+    min_bytes_per_second: f64,
     buckets: Mutex<Buckets>,
     warnings: Mutex<Cooldown<Millis>>,
 }
 
 impl WriteRates {
+    pub(super) fn new(min_bytes_per_second: f64) -> Self {
+        Self { min_bytes_per_second, buckets: Mutex::default(), warnings: Mutex::default() }
+    }
+
     /// Fails while `owner` has written more than its rate allows.
     pub(super) fn check(&self, quotas: &Quotas, owner: &Owner, now: Millis) -> Result<(), AppendError> {
         let debt = self.charge(quotas, owner, 0, now);
@@ -64,7 +65,7 @@ impl WriteRates {
         let Some(applied) = user.and_then(|user| quota::select_for_user(quotas, kind, user)) else {
             return Duration::ZERO;
         };
-        let limit = Limit::new(kind, applied.value.max(MIN_BYTES_PER_SECOND), BURST);
+        let limit = Limit::new(kind, applied.value.max(self.min_bytes_per_second), BURST);
         let elapsed = Duration::from_millis(now.0);
         let bucket = self.buckets.lock().get(&applied, limit, elapsed);
         bucket.charge(limit, bytes as f64, elapsed)
@@ -97,7 +98,7 @@ mod tests {
         let values = [("*", "-", 1.0), ("ada", "-", 2.0 * MIB as f64), ("eve", "app", 1e9)];
         let values = values.map(|(user, client_id, rate)| (entity(user, client_id), QuotaKind::ProducerByteRate, rate));
         let quotas: Quotas = values.into_iter().collect();
-        let rates = WriteRates::default();
+        let rates = WriteRates::new(MIB as f64);
         for (principal, expected) in [("User:eve", 30), ("User:bob", 30), ("User:ada", 60), ("", 2_000)] {
             assert_eq!(count_written(&rates, &quotas, principal), expected, "{principal}");
         }
@@ -106,6 +107,6 @@ mod tests {
     #[test]
     fn a_user_without_a_quota_of_its_own_has_no_limit() {
         let quotas: Quotas = [(entity("-", "*"), QuotaKind::ProducerByteRate, 1.0)].into_iter().collect();
-        assert_eq!(count_written(&WriteRates::default(), &quotas, "User:eve"), 2_000);
+        assert_eq!(count_written(&WriteRates::new(MIB as f64), &quotas, "User:eve"), 2_000);
     }
 }

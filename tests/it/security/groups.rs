@@ -155,6 +155,9 @@ fn deletions_and_listings_that_take_several_steps_are_complete() {
     assert_eq!(alice.call_latest(&ListGroupsRequest::default()).groups.len(), SMALL_GROUPS);
 }
 
+/// Makes the debt from one record with a long id last for hours, so that no test depends on the machine's speed.
+const LOWEST_RATE: &str = "dohle.coordinator.min.byte.rate=1";
+
 /// Gives each user the lowest write rate.
 fn limit_all_users(node: &Node) {
     let entity = vec![EntityData { entity_type: "user".into(), entity_name: None, ..Default::default() }];
@@ -167,7 +170,7 @@ fn limit_all_users(node: &Node) {
 
 #[test]
 fn the_producer_quota_limits_writes_to_the_internal_topics_but_not_ordinary_commits() {
-    let (node, mut alice, mut bob) = start(GROUP_KEY, &[]);
+    let (node, mut alice, mut bob) = start(GROUP_KEY, &["dohle.coordinator.min.byte.rate=131072"]);
     create_large_group(&mut alice);
     limit_all_users(&node);
 
@@ -182,19 +185,17 @@ fn the_producer_quota_limits_writes_to_the_internal_topics_but_not_ordinary_comm
 /// Repeats an operation that writes large records, until the write rate rejects it.
 #[track_caller]
 fn repeat_until_limited(operation: impl FnMut() -> ErrorCode) {
-    let rejection = std::iter::repeat_with(operation).take(5_000).find(|code| code.is_error());
+    let rejection = std::iter::repeat_with(operation).take(10).find(|code| code.is_error());
     assert_eq!(rejection, Some(ErrorCode::CoordinatorNotAvailable));
 }
 
-/// Leaves the user unable to commit for nearly a second, which is the time that one large commit takes at its rate.
 fn exceed_commit_rate(wire: &mut WireClient) {
     repeat_until_limited(|| commit(wire, &long_id(), PARTITIONS));
-    poll_until("the user may write again", || commit(wire, &long_id(), PARTITIONS), |code| !code.is_error());
 }
 
 #[test]
 fn a_user_beyond_its_write_rate_can_leave_and_delete_groups() {
-    let (node, mut alice, _) = start(GROUP_KEY, &[]);
+    let (node, mut alice, _) = start(GROUP_KEY, &[LOWEST_RATE]);
     create_large_group(&mut alice);
     assert_eq!(commit(&mut alice, "classic", 2), ErrorCode::None);
     let JoinGroupResponse { generation_id, member_id, .. } = join_as_new_member(&mut alice, "classic", 0);
@@ -240,7 +241,7 @@ fn a_user_beyond_its_write_rate_can_leave_and_delete_groups() {
 
 #[test]
 fn a_user_cannot_evade_its_write_rate_by_leaving_again_and_again() {
-    let (node, mut alice, mut bob) = start(GROUP_KEY, &[]);
+    let (node, mut alice, mut bob) = start(GROUP_KEY, &[LOWEST_RATE]);
     create_large_group(&mut alice);
     limit_all_users(&node);
     repeat_until_limited(|| {
@@ -264,40 +265,36 @@ fn a_user_cannot_evade_its_write_rate_by_leaving_again_and_again() {
 
 #[test]
 fn a_user_beyond_its_write_rate_can_end_only_ongoing_transactions() {
-    let (node, mut alice, _) = start(GROUP_KEY, &[]);
+    let (node, mut alice, _) = start(GROUP_KEY, &[LOWEST_RATE]);
     create_large_group(&mut alice);
     let request = FindCoordinatorRequest { key: "any".into(), key_type: TRANSACTION_KEY, ..Default::default() };
     poll_until("the coordinator is found", || alice.call(3, &request).error_code, |code| !code.is_error());
-    let ongoing: Vec<EndTxnRequest> =
-        (0..5).map(|number| begin(&mut alice, &format!("app-{number}"), "t", 1)).collect();
+    let ongoing = begin(&mut alice, "app", "t", 1);
     let transactional_id = Some(long_id().into());
     let init = InitProducerIdRequest { transactional_id, transaction_timeout_ms: 60_000, ..Default::default() };
     let mut producer = alice.call(4, &init);
     limit_all_users(&node);
 
-    // The rate allows the next write a few milliseconds after a rejection, so one round could succeed by chance.
-    for end in ongoing {
-        repeat_until_limited(|| {
-            let abort = EndTxnRequest {
-                transactional_id: long_id().into(),
-                producer_id: producer.producer_id,
-                producer_epoch: producer.producer_epoch,
-                committed: false,
-                ..Default::default()
-            };
-            let aborted = alice.call(5, &abort);
-            if !aborted.error_code.is_error() {
-                producer.producer_epoch = aborted.producer_epoch;
-            }
-            aborted.error_code
-        });
-        assert_eq!(alice.call(5, &end).error_code, ErrorCode::None);
-    }
+    repeat_until_limited(|| {
+        let abort = EndTxnRequest {
+            transactional_id: long_id().into(),
+            producer_id: producer.producer_id,
+            producer_epoch: producer.producer_epoch,
+            committed: false,
+            ..Default::default()
+        };
+        let aborted = alice.call(5, &abort);
+        if !aborted.error_code.is_error() {
+            producer.producer_epoch = aborted.producer_epoch;
+        }
+        aborted.error_code
+    });
+    assert_eq!(alice.call(5, &ongoing).error_code, ErrorCode::None);
 }
 
 #[test]
 fn each_internal_topic_has_its_own_write_rate() {
-    let (node, mut alice, _) = start(GROUP_KEY, &[]);
+    let (node, mut alice, _) = start(GROUP_KEY, &[LOWEST_RATE]);
     create_large_group(&mut alice);
     let request = FindCoordinatorRequest { key: "any".into(), key_type: TRANSACTION_KEY, ..Default::default() };
     poll_until("the coordinator is found", || alice.call(3, &request).error_code, |code| !code.is_error());
