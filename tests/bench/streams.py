@@ -12,7 +12,9 @@ APPLICATION = KAFKA.parent / "java/Counting.java"
 DRIVER = Path(__file__).resolve().with_name("StreamsDriver.java")
 INPUT = "numbers"
 PARTITIONS = 3
-WARM_UP_SECONDS = 20  # for the JVMs, and for the rebalances that follow the first assignment
+STEADY_SECONDS = 20  # how long the applications must run without a pause before the kill
+PAUSE_MS = 3000
+MAX_WARM_UP_SECONDS = 300
 
 # With one partition of offsets, both groups have the same coordinator, so one kill measures both protocols.
 SETTINGS = ["default.replication.factor=3", "min.insync.replicas=2", "offsets.topic.num.partitions=1"]
@@ -46,6 +48,21 @@ def wait_for_output(driver):
     return dict(zip(PROTOCOLS, map(int, times), strict=True))
 
 
+def wait_until_steady(driver):
+    """Waits for the JVMs and the first rebalances, whose pauses would otherwise count as the effect of the kill.
+
+    Returns the median time from input to output for each application.
+    """
+    deadline = time.monotonic() + MAX_WARM_UP_SECONDS
+    samples, since = [], time.monotonic()
+    while time.monotonic() < since + STEADY_SECONDS:
+        samples.append(wait_for_output(driver))
+        if max(samples[-1].values()) > PAUSE_MS:
+            assert time.monotonic() < deadline, f"the applications keep pausing without a fault: {samples[-1]}"
+            samples, since = [], time.monotonic()
+    return {protocol: statistics.median(sample[protocol] for sample in samples) for protocol in PROTOCOLS}
+
+
 def find_coordinator(cluster, group):
     """Returns the index of the node that coordinates the group."""
     response = Client(cluster).call(frame(10, 1, encode("sb", group, 0)))
@@ -65,13 +82,8 @@ def measure(program):
             stack.enter_context(run_java(cluster.directory / f"{name}.log", APPLICATION, *arguments))
         driver = stack.enter_context(run_java(cluster.directory / "driver.log", DRIVER, bootstrap, INPUT, *PROTOCOLS))
 
-        wait_for_output(driver)
-        warm_at = time.monotonic() + WARM_UP_SECONDS
-        while time.monotonic() < warm_at:
-            wait_for_output(driver)
-
+        usual = wait_until_steady(driver)
         (coordinator,) = {find_coordinator(cluster, group) for group in PROTOCOLS}
-        usual = wait_for_output(driver)
         cluster.kill(coordinator)
         return {"without a fault": usual, "after the kill": wait_for_output(driver)}
 
