@@ -171,6 +171,12 @@ fn send_sequences(cluster: &Cluster, sequences: &[i32], timestamp: WallMillis, v
 
 /// Clones a cluster of one node, creates `topic` in the clone and calls `fill`. The original then adopts that log.
 pub fn adopt_from_clone(original: &mut Cluster, topic: &str, fill: impl FnOnce(&Cluster)) {
+    let topic_id = copy_from_clone(original, topic, fill);
+    json(original, 1, &format!("stray adopt {topic_id} --allow-deleted-records"));
+}
+
+/// Like [`adopt_from_clone`], but leaves the log a stray, and returns its topic id.
+pub fn copy_from_clone(original: &mut Cluster, topic: &str, fill: impl FnOnce(&Cluster)) -> String {
     original.stop(1);
     let mut clone = Cluster::new(1, &[]);
     copy_directory(&original.data_directory(1), &clone.data_directory(1));
@@ -186,7 +192,7 @@ pub fn adopt_from_clone(original: &mut Cluster, topic: &str, fill: impl FnOnce(&
     wait_for_output(original, 1, "cluster status --wait --brokers 1", 0, "");
     let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
     let strays = poll_until("the stray is reported", || json_at(original.admin(1), "stray list"), is_listed);
-    json(original, 1, &format!("stray adopt {} --allow-deleted-records", strays[0]["topic_id"].as_str().unwrap()));
+    strays[0]["topic_id"].as_str().unwrap().to_owned()
 }
 
 #[test]
