@@ -398,6 +398,12 @@ pub struct ProducerIdBlock {
     pub len: i64,
 }
 
+impl ProducerIdBlock {
+    /// The least number of ids that the adoption of `__transaction_state` skips. That is more than a clone is expected
+    /// to allocate, and far less than a recovery skips, which must pass the ids of a forgotten adoption too.
+    pub(crate) const MIN_SKIPPED_IDS: i64 = 1 << 28;
+}
+
 pub(super) fn allocate_producer_ids(
     draft: &mut Draft<'_>,
     node: NodeId,
@@ -408,4 +414,12 @@ pub(super) fn allocate_producer_ids(
     let next = ProducerId(first.0 + BLOCK_LEN);
     draft.record(MetadataRecord::ProducerIdsAllocated { node, epoch, next });
     Ok(ProducerIdBlock { first, len: BLOCK_LEN })
+}
+
+/// Skips the producer ids that a clone of this cluster may have allocated. The distance is random, because the clone
+/// may have skipped ids too.
+pub(super) fn skip_producer_ids(draft: &mut Draft<'_>) {
+    let random = (draft.env.seed as i64).rem_euclid(ProducerIdBlock::MIN_SKIPPED_IDS);
+    let next = ProducerId(draft.image().cluster().next_producer_id.0 + ProducerIdBlock::MIN_SKIPPED_IDS + random);
+    draft.record(MetadataRecord::ProducerIdsAllocated { node: NodeId(0), epoch: BrokerEpoch(0), next });
 }

@@ -11,8 +11,9 @@ use std::sync::Arc;
 
 use super::configs::to_topic_setting;
 use super::draft::Draft;
-use super::{Rejection, RejectionCode, elections, remote, remote_guards, topics};
+use super::{Rejection, RejectionCode, elections, nodes, remote, remote_guards, topics};
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
+use crate::config::internal_topics::TRANSACTION_STATE;
 use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
 use crate::metadata::nodes::{StrayTopic, Strays};
 use crate::metadata::partitions::{MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
@@ -86,6 +87,12 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
         }
     }
     draft.record(MetadataRecord::PartitionsCreated { topic, first, partitions });
+
+    // A leader queries a transaction's outcome by its producer id, so no two transactional ids may share one. This log
+    // may be a clone's, and have ids that this cluster has yet to hand out.
+    if draft.image().topics().get(topic).is_some_and(|adopted| *adopted.name == *TRANSACTION_STATE.name) {
+        nodes::skip_producer_ids(draft);
+    }
 
     // The settings of an existing topic may be older than these logs, and the request cannot correct them.
     if first.0 > 0 || draft.image().configs().is_tiering_enabled(topic) {

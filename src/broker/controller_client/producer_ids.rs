@@ -70,6 +70,12 @@ impl ProducerIds {
         id.map(|id| id.with_transactional_bit(true))
     }
 
+    /// Drops the ids that were allocated before the controller skipped ids, given the next id in the metadata. An
+    /// adopted `__transaction_state` may have them too.
+    pub(crate) fn discard_skipped(&self, next: ProducerId) {
+        self.state.lock().unused.retain(|id| next.0 - id.0 < ProducerIdBlock::MIN_SKIPPED_IDS);
+    }
+
     async fn wait_for_id(&self) -> Option<ProducerId> {
         let receiver = {
             let mut state = self.state.lock();
@@ -167,6 +173,21 @@ mod tests {
         }
         assert_eq!(taken, 901);
         assert_eq!(ids.allocate().now_or_never(), Some(Some(ProducerId(taken))));
+    }
+
+    #[test]
+    fn ids_from_before_a_skip_are_discarded() {
+        let ids = ProducerIds::default();
+        assert_eq!(ids.take_or_refill(), None);
+        assert!(offer_block(&ids, 0));
+        ids.discard_skipped(ProducerId(50 * BLOCK_LEN));
+        assert_eq!(ids.take_or_refill(), Some(ProducerId(0).with_transactional_bit(true)));
+
+        let next = BLOCK_LEN + ProducerIdBlock::MIN_SKIPPED_IDS;
+        ids.discard_skipped(ProducerId(next));
+        assert_eq!(ids.take_or_refill(), None);
+        assert!(offer_block(&ids, next));
+        assert_eq!(ids.take_or_refill(), Some(ProducerId(next).with_transactional_bit(true)));
     }
 
     #[test]

@@ -41,6 +41,7 @@ impl ShardStateMachine for TxnCoordinatorShard {
     fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
         let mut markers = Vec::new();
         let mut events = Vec::new();
+        let next_producer_id = step.image.cluster().next_producer_id;
         let mut env = Env {
             now: step.moment.now,
             wall: step.moment.wall,
@@ -50,7 +51,10 @@ impl ShardStateMachine for TxnCoordinatorShard {
             owner: Owner::CLUSTER,
             log: step.log,
             coordinator_epoch: step.epoch.0,
-            new_producer_id: &mut || step.context.producer_ids.take_or_refill(),
+            new_producer_id: &mut || {
+                step.context.producer_ids.discard_skipped(next_producer_id);
+                step.context.producer_ids.take_or_refill()
+            },
             replies: step.responses,
             markers: &mut markers,
             events: &mut events,

@@ -9,7 +9,8 @@
 //!
 //! A transaction in an adopted log may be that of a clone, which has the same producer ids. This cluster's own logs
 //! become strays when its metadata is lost, and every producer from before that loss is outdated. So an adopted
-//! transaction never belongs to a producer that is not outdated, whatever its id.
+//! transaction never belongs to a producer that is not outdated, whatever its id. This log may be a clone's too, so
+//! its adoption skips producer ids, and no new producer shares one with an outdated producer (`controller/strays.rs`).
 //!
 //! A leader reports an operator's marker before it appends it. That marker could be lost too, and the next marker that
 //! the coordinator knows would then pass for the first one after the batch.
