@@ -653,14 +653,15 @@ fn silent_connections_are_bounded_and_keep_nobody_out() {
 #[test]
 fn kafka_commands_and_the_benchmark_log_in_and_outlast_a_login() {
     let mechanisms = "sasl.enabled.mechanisms=SCRAM-SHA-256,SCRAM-SHA-512,PLAIN";
-    let node = TestNode::start(&[SECURE, "connections.max.reauth.ms=1500", mechanisms]);
+    // A client leaves the last fifth of a login for its requests in flight, which a busy machine may delay.
+    let node = TestNode::start(&[SECURE, "connections.max.reauth.ms=5000", mechanisms]);
     node.create_user("alice");
     node.as_operator("group list");
     node.as_operator("transaction list");
     node.as_user("alice", "group list").unwrap();
 
     let bench = format!("bench --bootstrap {} --partitions 1 --connections 1 --warm-up-seconds 0", node.kafka);
-    node.as_operator(&format!("{bench} --seconds 3 --consume-seconds 1"));
+    node.as_operator(&format!("{bench} --seconds 6 --consume-seconds 1"));
     let short = format!("{bench} --seconds 1 --consume-seconds 0");
     assert_fails(node.as_user("alice", &short), "TOPIC_AUTHORIZATION_FAILED");
     node.as_operator("acl grant alice --operation all --topic dohle-bench- --prefix");

@@ -38,7 +38,7 @@ fn create_on(wire: &mut WireClient, name: &str, partitions: i32, nodes: &[usize]
 pub(super) fn begin(wire: &mut WireClient, id: &str, topic: &str, partitions: i32) -> EndTxnRequest {
     let init = InitProducerIdRequest {
         transactional_id: Some(id.into()),
-        transaction_timeout_ms: 600_000,
+        transaction_timeout_ms: 900_000,
         ..Default::default()
     };
     let producer = poll_until("the id is initialized", || wire.call(4, &init), |it| !it.error_code.is_error());

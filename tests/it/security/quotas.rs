@@ -72,14 +72,18 @@ const RATE: usize = 200_000;
 const RECORD_BYTES: usize = 1_000;
 /// How long the transfers take at `RATE`. A new client may use the first second's quota at once.
 const SECONDS: usize = 12;
-const RECORDS: usize = RATE * SECONDS / RECORD_BYTES;
+/// The first record is larger than the quota that a client can save up, so even a slow client is throttled.
+const FIRST_RECORD_BYTES: usize = 4 * RATE;
+const RECORDS: usize = 1 + (RATE * SECONDS - FIRST_RECORD_BYTES) / RECORD_BYTES;
 
 /// Produces the records, and returns once the broker has appended all of them.
 fn produce_all(cluster: &Cluster, client_id: &str, topic: &str, acks: &str) {
     let mut config = cluster.client();
     config.set("client.id", client_id).set("acks", acks).set("batch.size", "20000");
     let producer: BaseProducer = config.create().unwrap();
-    for _ in 0..RECORDS {
+    let first = vec![7_u8; FIRST_RECORD_BYTES];
+    producer.send(BaseRecord::<(), _>::to(topic).partition(0).payload(first.as_slice())).unwrap();
+    for _ in 1..RECORDS {
         producer.send(BaseRecord::<(), _>::to(topic).partition(0).payload(&[7; RECORD_BYTES])).unwrap();
     }
     producer.flush(TIMEOUT).unwrap();
@@ -102,7 +106,7 @@ fn consume_all(cluster: &Cluster, client_id: &str, topic: &str) {
 
 #[test]
 fn librdkafka_is_held_to_its_byte_rates() {
-    let (mut cluster, _) = start(&[]);
+    let (mut cluster, _) = start(&["quota.window.num=1"]);
     create(&mut connect(&cluster), vec![topic("acked", 1, 1), topic("unacked", 1, 1)], false);
 
     // A producer with acks=0 would lose the records that arrive too early.
@@ -196,7 +200,8 @@ fn a_throttled_fetch_returns_no_data_and_keeps_its_session() {
 #[test]
 fn request_time_is_throttled_in_any_api() {
     let (cluster, _) = start(&[]);
-    set_quota(&cluster, WIRE_CLIENT, "request_percentage", Some(0.1));
+    // This allows 10 microseconds per second, which even a few requests exceed.
+    set_quota(&cluster, WIRE_CLIENT, "request_percentage", Some(0.001));
     let mut wire = connect(&cluster);
     let hundred_calls = || (0..100).find(|_| wire.call_latest(&MetadataRequest::default()).throttle_time_ms > 0);
     poll_until("a response reports a throttle time", hundred_calls, Option::is_some);
