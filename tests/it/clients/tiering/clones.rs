@@ -3,10 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
+use super::refused_claims::assert_refused;
 use super::store::{Store, file_name};
-use super::topic::{JOBS, LATEST, Topic};
+use super::topic::{EARLIEST, JOBS, LATEST, Topic};
 use super::{SETTINGS, claim, wait_for_problems, wait_for_status};
 use crate::clients::findings::run;
 use crate::clients::mirroring::topics::trim;
@@ -31,6 +32,21 @@ fn read_creation_ms(path: &Path) -> Option<u128> {
     Some(created.duration_since(UNIX_EPOCH).ok()?.as_millis())
 }
 
+/// Returns two clusters of one node that have not started yet, and whose data directories are twins.
+fn prepare_twins(store: &Store) -> (Cluster, Cluster) {
+    let url = store.url_setting();
+    let settings = [&SETTINGS[..], &[url.as_str()]].concat();
+    let first = Cluster::new(1, &settings);
+    let second = Cluster::new(1, &settings);
+    create_twin_directories(&first.data_directory(1), &second.data_directory(1));
+    (first, second)
+}
+
+fn copy_data(from: &Cluster, to: &Cluster) {
+    let contents = from.data_directory(1).join(".");
+    assert!(Command::new("cp").arg("-a").arg(contents).arg(to.data_directory(1)).status().unwrap().success());
+}
+
 /// A stopped cluster with two remote segments, and its running clone.
 struct Twins {
     original: Cluster,
@@ -42,11 +58,7 @@ struct Twins {
 
 impl Twins {
     fn start(store: &Store) -> Self {
-        let url = store.url_setting();
-        let settings = [&SETTINGS[..], &[url.as_str()]].concat();
-        let mut original = Cluster::new(1, &settings);
-        let mut clone = Cluster::new(1, &settings);
-        create_twin_directories(&original.data_directory(1), &clone.data_directory(1));
+        let (mut original, mut clone) = prepare_twins(store);
         original.restart(1);
         let topic = Topic::create_tiered(&original, 3);
         store.wait_for_segments(2);
@@ -54,8 +66,7 @@ impl Twins {
 
         let mut inherited = store.list();
         inherited.retain(|path| path.parent().is_some_and(|parent| file_name(parent) != "owner"));
-        let contents = original.data_directory(1).join(".");
-        assert!(Command::new("cp").arg("-a").arg(contents).arg(clone.data_directory(1)).status().unwrap().success());
+        copy_data(&original, &clone);
         clone.restart(1);
         wait_for_status(&clone, "the clone owns the directory, but keeps what it has inherited", |status| {
             status["ownership"] == "sole" && status["keeps_inherited"] == true
@@ -237,4 +248,42 @@ fn a_full_restart_keeps_the_older_objects_until_a_claim() {
     store.wait_for_segments(2);
     assert!(!data[0].exists());
     topic.wait_for_start(10);
+}
+
+#[test]
+fn a_suspension_keeps_the_older_objects_until_a_claim_makes_the_earlier_disks_an_old_copy() {
+    let store = Store::new();
+    let (mut cluster, mut copy) = prepare_twins(&store);
+    cluster.restart(1);
+    let topic = Topic::create_tiered(&cluster, 3);
+    store.wait_for_segments(2);
+    let first_segment = cluster.partition_dir(1, "jobs-0").join("00000000000000000000.log");
+    poll_until("the first segment has left the disk", || first_segment.exists(), |exists| !*exists);
+    let data = store.list_with("log");
+    let list = store.list_with("list").remove(0);
+
+    // This is a snapshot of the running machine, which is resumed an hour later. Only the store shows that time.
+    cluster.freeze(1);
+    copy_data(&cluster, &copy);
+    store.age_claims(Duration::from_secs(3_600));
+    cluster.resume(1);
+
+    trim(&cluster, JOBS, 10);
+    wait_for_status(&cluster, "unused records are kept", |status| status["kept_bytes"].as_u64() > Some(0));
+    assert!(list.exists() && data.iter().all(|path| path.exists()), "{:?}", store.list());
+    assert!(store.list().iter().any(|path| file_name(path).starts_with("fork-unproven-")));
+
+    claim(&cluster, "remote claim --yes");
+    store.wait_for_segments(1);
+    assert!(!list.exists() && !data[0].exists());
+    cluster.stop(1);
+
+    // The copy still starts at offset 0, so its consumers must wait instead of skipping the deleted records.
+    copy.restart(1);
+    wait_for_status(&copy, "the copy is foreign", |status| status["ownership"] == "foreign");
+    let copied_topic = topic.copy_in(&copy);
+    copied_topic.assert_unreadable(0);
+    assert_eq!(copied_topic.look_up(EARLIEST), 0);
+    wait_for_problems(&copy, "", &[file_name(&list)]);
+    assert_refused(&copy, "the store lacks the remote records of jobs-0");
 }

@@ -5,7 +5,7 @@
 //! - `replicas.rs`: followers, new and rebuilt replicas, leader changes, and a node with the wrong directory.
 //! - `faults.rs`: a store that is away or damaged, and a copy of the cluster's disks.
 //! - `clones.rs`: a clone with the same bytes and creation time, which runs while the original is stopped, and a
-//!   restart of all brokers, which looks the same.
+//!   restart or a suspension of all brokers, which looks the same.
 //! - `restore.rs`: `dohle cluster restore`.
 //! - `lost_metadata.rs`: old backups and new clusters, which do not know that a topic was tiered.
 //! - `refused_claims.rs`: the cases in which `dohle remote claim` would lose records.

@@ -37,7 +37,7 @@ fn write_later_claim(store: &Store) {
 
 /// Checks that a claim and its dry run fail with `reason`, and that the directory stays foreign.
 #[track_caller]
-fn assert_refused(cluster: &Cluster, reason: &str) {
+pub(super) fn assert_refused(cluster: &Cluster, reason: &str) {
     for command in ["remote claim --dry-run", "remote claim --yes"] {
         let is_decided = |(code, output): &(Option<i32>, String)| *code == Some(0) || output.contains(reason);
         let (code, output) = poll_until("the claim is decided", || dohle(cluster, 1, command), is_decided);

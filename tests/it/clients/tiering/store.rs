@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use tempfile::TempDir;
 
@@ -85,6 +86,14 @@ impl Store {
         let first = poll_until("the store has a claim", || self.find_newest_claim(), Option::is_some).unwrap();
         let is_settled = |claim: &Option<u64>| *claim >= Some(first + SETTLING_ROUNDS);
         poll_until("the keeper has made further claims", || self.find_newest_claim(), is_settled);
+    }
+
+    /// Makes it seem that `time` has passed since the claims were written. No cluster may be writing to the store.
+    pub fn age_claims(&self, time: Duration) {
+        for path in self.list().iter().filter(|path| file_name(path).starts_with("claim-")) {
+            let file = fs::File::open(path).unwrap();
+            file.set_modified(file.metadata().unwrap().modified().unwrap() - time).unwrap();
+        }
     }
 
     fn find_newest_claim(&self) -> Option<u64> {
