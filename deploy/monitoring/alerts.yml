@@ -32,7 +32,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "All brokers were stopped at the same time, so the remote store keeps unused records."
+          summary: "All brokers were stopped or suspended at the same time, so the remote store keeps unused records."
           description: "Clients are not affected. Unless this is a clone of a needed cluster, run `dohle remote claim`."
 
       # No finding can report this, because Prometheus may be unable to scrape any node.

@@ -67,9 +67,9 @@ Examples:
 First stop every other cluster that was started from a copy of this one's disks. This cluster will delete the objects
 that only those clusters use.
 
-After all brokers were stopped at the same time, which includes a restart of the only broker, a cluster cannot rule out
-that it is a clone, and keeps its older objects. Run this command to confirm that no other copy of the cluster needs
-them.
+After all brokers were stopped or suspended at the same time, which includes a restart of the only broker, a cluster
+cannot rule out that it is a clone, and keeps its older objects. Run this command to confirm that no other copy of the
+cluster needs them.
 
 Examples:
   dohle remote claim --dry-run
@@ -166,7 +166,7 @@ fn format_status(status: &RemoteStatus) -> String {
     if status.keeps_inherited {
         let unused = status.kept_bytes.map_or_else(String::new, |bytes| format!(" ({} unused)", format_size(bytes)));
         let explanation =
-            format!("all brokers were stopped, so older objects are kept until `dohle remote claim`{unused}");
+            format!("all brokers were stopped or suspended, so older objects stay until `dohle remote claim`{unused}");
         info.push(["inherited".into(), explanation]);
     }
     info.push(["keeper".into(), id_or_none(status.keeper)]);
@@ -311,8 +311,8 @@ mod tests {
     fn the_status_shows_inherited_objects_only_while_they_are_kept() {
         assert!(!format_status(&RemoteStatus::default()).contains("inherited"));
         let status = RemoteStatus { keeps_inherited: true, kept_bytes: Some(2_048), ..RemoteStatus::default() };
-        let line =
-            "inherited all brokers were stopped, so older objects are kept until `dohle remote claim` (2.0KiB unused)";
+        let line = "inherited all brokers were stopped or suspended, so older objects stay until \
+                    `dohle remote claim` (2.0KiB unused)";
         assert_has_lines(&format_status(&status), &[line]);
     }
 

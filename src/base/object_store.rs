@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::clock::WallMillis;
 use super::executor::BoxFuture;
 
 /// A factory that opens object stores.
@@ -51,6 +52,8 @@ pub struct ObjectInfo {
     /// The whole key, including the prefix that was listed.
     pub key: String,
     pub size: u64,
+    /// When the object was written, by the clock of the store. It may be rounded to seconds.
+    pub modified: WallMillis,
 }
 
 /// The location of an object store: `s3://BUCKET[/PREFIX]` or `file:///DIRECTORY`.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::base::World;
 use crate::base::error::HintedError;
-use crate::base::object_store::{ObjectInfo, ObjectStore};
+use crate::base::object_store::ObjectStore;
 use crate::config::{NodeConfig, Problem, key};
 use crate::host;
 
@@ -54,7 +54,7 @@ async fn read_and_list(store: &dyn ObjectStore, directory: &str, key: &str) -> R
     }
 
     let listed = store.list(directory, 1).await.map_err(failed_to("list objects"))?;
-    if listed != [ObjectInfo { key: key.to_owned(), size }] {
+    if !matches!(listed.as_slice(), [object] if object.key == key && object.size == size) {
         return Err(HintedError::new("a listing lacks an object that was just written"));
     }
     Ok(())

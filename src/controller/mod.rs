@@ -328,6 +328,8 @@ pub enum RemoteCommand {
         ownership: Ownership,
         /// The highest number of any claim in the store.
         newest: u64,
+        /// Whether much more time has passed since the previous claim than the broker has been running (T8).
+        has_stood_still: bool,
     },
     /// Reports whether a broker saw the cluster's directory while `claim` was the current claim.
     ReportRemoteReader { node: NodeId, claim: Claim, is_reader: bool },
@@ -558,8 +560,8 @@ fn dispatch_remote(draft: &mut Draft<'_>, command: &RemoteCommand) -> Result<(),
         RemoteCommand::RenewRemoteClaim { node, previous, token } => {
             remote_store::renew_claim(draft, *node, *previous, *token)
         }
-        RemoteCommand::ReportRemoteClaim { claim, ownership, newest } => {
-            remote_store::report_claim(draft, *claim, *ownership, *newest);
+        RemoteCommand::ReportRemoteClaim { claim, ownership, newest, has_stood_still } => {
+            remote_store::report_claim(draft, *claim, *ownership, *newest, *has_stood_still);
         }
         RemoteCommand::ReportRemoteReader { node, claim, is_reader } => {
             remote_store::report_reader(draft, *node, *claim, *is_reader);

@@ -6,6 +6,8 @@
 //! - The brokers that run when the directory is created, or when an operator claims it, are *known*.
 //! - A broker that restarts is no longer known. Nothing on its machine could show that it is the original, because a
 //!   virtual machine that is resumed from a snapshot even has the same boot and the same mounts.
+//! - If a broker reports that the cluster has *stood still*, no broker is known any more. The processes themselves may
+//!   have been resumed from a snapshot.
 //! - A known broker *vouches* for each registration that it sees, which makes that broker known.
 //! - If an unknown broker makes a claim, the cluster has *inherited* all objects, and the running brokers become the
 //!   only known ones. A later clone of this cluster therefore inherits what this one uploads.
@@ -77,8 +79,23 @@ pub(super) fn vouch(draft: &mut Draft<'_>, sender: (NodeId, BrokerEpoch), other:
     });
 }
 
-pub(super) fn report_claim(draft: &mut Draft<'_>, claim: Claim, ownership: Ownership, newest: u64) {
-    change_store(draft, |store| store.reported(claim, ownership, newest));
+pub(super) fn report_claim(
+    draft: &mut Draft<'_>,
+    claim: Claim,
+    ownership: Ownership,
+    newest: u64,
+    has_stood_still: bool,
+) {
+    change_store(draft, |store| {
+        let mut next = store.reported(claim, ownership, newest)?;
+
+        // This report moves `verified_index` only to a claim from before the standstill. The next claim inherits, and
+        // so no metadata from after the standstill decides about an older object.
+        if has_stood_still {
+            next.known_brokers.clear();
+        }
+        Some(next)
+    });
 }
 
 pub(super) fn report_reader(draft: &mut Draft<'_>, node: NodeId, claim: Claim, is_reader: bool) {

@@ -269,7 +269,7 @@ impl Bucket {
         let objects = listed.map_err(|error| self.on_failure(Operation::List, prefix, &error))?;
         let to_relative = |info: ObjectInfo| {
             let key = info.key.strip_prefix(&*self.prefix)?.to_owned();
-            Some(ObjectInfo { key, size: info.size })
+            Some(ObjectInfo { key, ..info })
         };
         Ok(objects.into_iter().filter_map(to_relative).collect())
     }

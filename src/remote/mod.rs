@@ -72,6 +72,11 @@
 //!   restarts therefore keep the proof, and any stop of all brokers loses it. A cluster that starts from copied files
 //!   without such a broker, or from recovered metadata, acts as if it had lost.
 //!
+//!   Running brokers can be resumed from a snapshot too, so a cluster that has *stood still* also loses the proof. The
+//!   broker that verifies a claim takes the time since the previous one from the store's modification times. If that
+//!   exceeds its own running time since then by more than an allowance, every broker becomes unknown. The keeper then
+//!   deletes nothing until the next claim, which has no continuity.
+//!
 //!   Each segment list records the number of its writer's claim. Before an operator claims a foreign directory, the
 //!   cluster writes a *takeover*, which names its current lists and is never deleted. No leader adopts another list
 //!   from before that claim, unless the cluster did not know the topic or had yet to look for the partition's lists.

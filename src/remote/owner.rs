@@ -3,8 +3,11 @@
 //!
 //! One listing reads them all, because only a takeover has contents that matter.
 
+use std::collections::BTreeMap;
+
 use super::bucket::Bucket;
 use super::error::RemoteError;
+use crate::base::clock::WallMillis;
 use crate::metadata::remote::{Ownership, RemoteStore};
 
 const OWNER_PREFIX: &str = "owner/";
@@ -73,6 +76,8 @@ pub struct OwnerObjects {
     pub unproven: Vec<(u64, u64)>,
     /// The same for each takeover.
     pub takeovers: Vec<(u64, u64)>,
+    /// When each claim was written, by the clock of the store.
+    pub claim_times: BTreeMap<(u64, u64), WallMillis>,
 }
 
 impl Bucket {
@@ -80,7 +85,10 @@ impl Bucket {
         let mut owner = OwnerObjects::default();
         for object in self.list(OWNER_PREFIX, MAX_OWNER_OBJECTS).await? {
             owner.has_marker |= object.key == MARKER_KEY;
-            owner.claims.extend(parse_numbered_key(CLAIM_PREFIX, &object.key));
+            if let Some(claim) = parse_numbered_key(CLAIM_PREFIX, &object.key) {
+                owner.claims.push(claim);
+                owner.claim_times.insert(claim, object.modified);
+            }
             owner.conflicts.extend(parse_numbered_key(CONFLICT_PREFIX, &object.key));
             owner.forks.extend(parse_numbered_key(FORK_PREFIX, &object.key));
             owner.unproven.extend(parse_numbered_key(UNPROVEN_PREFIX, &object.key));

@@ -82,8 +82,8 @@ fn find_kept_objects(state: &ClusterState, store: &RemoteStore) -> Option<Findin
         return None;
     }
     let sentence = format!(
-        "The remote store keeps {} of unused records. All brokers were stopped at the same time, so this cluster \
-         cannot rule out that it is a clone whose original still needs them.",
+        "The remote store keeps {} of unused records. All brokers were stopped or suspended at the same time, so \
+         this cluster cannot rule out that it is a clone whose original still needs them.",
         format_size(kept_bytes)
     );
     let hint = "if this cluster is not a clone, or its original is no longer needed, run `dohle remote claim`. See \

@@ -10,6 +10,7 @@ use std::sync::{Arc, MutexGuard};
 use bytes::Bytes;
 
 use super::{InvalidStoreUrl, ObjectInfo, ObjectStore, ObjectStoreFactory, StoreUrl};
+use crate::base::clock::WallMillis;
 use crate::base::executor::BoxFuture;
 use crate::base::sync::Mutex;
 
@@ -68,7 +69,8 @@ impl ObjectStore for MemoryStore {
     fn list<'a>(&'a self, prefix: &'a str, limit: usize) -> BoxFuture<'a, io::Result<Vec<ObjectInfo>>> {
         self.call(|objects| {
             let below = objects.iter().filter(|(key, _)| key.starts_with(prefix));
-            let listed = below.map(|(key, data)| ObjectInfo { key: key.clone(), size: data.len() as u64 });
+            let modified = WallMillis(0);
+            let listed = below.map(|(key, data)| ObjectInfo { key: key.clone(), size: data.len() as u64, modified });
             limit_listing(listed.collect(), limit)
         })
     }
@@ -116,7 +118,8 @@ pub(crate) async fn check_behaviour(store: &dyn ObjectStore) {
 
     let all = store.list("", 5).await.unwrap();
     assert_eq!(all.into_iter().map(|object| object.key).collect::<Vec<_>>(), keys);
-    assert_eq!(store.list("a/b/", 1).await.unwrap(), [ObjectInfo { key: "a/b/y".to_owned(), size: 10 }]);
+    let nested = store.list("a/b/", 1).await.unwrap();
+    assert_eq!(nested, [ObjectInfo { key: "a/b/y".to_owned(), size: 10, modified: nested[0].modified }]);
     assert_eq!(store.list("missing/", 0).await.unwrap(), []);
     assert_eq!(store.list("a/", 2).await.unwrap_err().kind(), ErrorKind::FileTooLarge);
     assert_eq!(store.list_directories("", 2).await.unwrap(), ["a", "a-b"]);

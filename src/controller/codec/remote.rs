@@ -27,10 +27,11 @@ pub(super) fn encode_command(command: &RemoteCommand) -> proto::RemoteCommand {
             let previous = Some(encode_claim(*previous));
             Action::RenewClaim(proto::RenewRemoteClaim { node_id: node.0, previous, token: *token })
         }
-        RemoteCommand::ReportRemoteClaim { claim, ownership, newest } => {
+        RemoteCommand::ReportRemoteClaim { claim, ownership, newest, has_stood_still } => {
             let claim = Some(encode_claim(*claim));
             let ownership = encode_ownership(*ownership);
-            Action::ReportClaim(proto::ReportRemoteClaim { claim, ownership, newest: *newest })
+            let has_stood_still = *has_stood_still;
+            Action::ReportClaim(proto::ReportRemoteClaim { claim, ownership, newest: *newest, has_stood_still })
         }
         RemoteCommand::ReportRemoteReader { node, claim, is_reader } => {
             let claim = Some(encode_claim(*claim));
@@ -82,7 +83,9 @@ pub(super) fn decode_command(command: proto::RemoteCommand) -> Result<RemoteComm
         }
         Action::ReportClaim(it) => {
             let claim = decode_claim(it.claim.ok_or(MalformedRecord::Missing("claim"))?);
-            RemoteCommand::ReportRemoteClaim { claim, ownership: decode_ownership(it.ownership)?, newest: it.newest }
+            let ownership = decode_ownership(it.ownership)?;
+            let has_stood_still = it.has_stood_still;
+            RemoteCommand::ReportRemoteClaim { claim, ownership, newest: it.newest, has_stood_still }
         }
         Action::ReportReader(it) => {
             let claim = decode_claim(it.claim.ok_or(MalformedRecord::Missing("claim"))?);

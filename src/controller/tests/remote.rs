@@ -15,7 +15,7 @@ use crate::controller::{
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{Registration, StrayTopic};
 use crate::metadata::partitions::PartitionState;
-use crate::metadata::remote::{Checksum, Ownership, RemoteLog, RemoteSegments, RemoteStore, UploadId};
+use crate::metadata::remote::{Checksum, Claim, Ownership, RemoteLog, RemoteSegments, RemoteStore, UploadId};
 use crate::metadata::{Delta, snapshot};
 
 const ENABLE: (&str, &str) = ("remote.storage.enable", "true");
@@ -85,11 +85,7 @@ impl Site {
     /// Lets a broker finish the current round and begin the next. Returns whether that claim has proved continuity.
     fn renew(&mut self, node: i32) -> bool {
         let previous = self.store().claim;
-        self.world.run_ok(Command::Remote(RemoteCommand::ReportRemoteClaim {
-            claim: previous,
-            ownership: Ownership::Sole,
-            newest: 0,
-        }));
+        self.world.run_ok(report_sole(previous, false));
         self.apply(&Command::Remote(RemoteCommand::RenewRemoteClaim {
             node: NodeId(node),
             previous,
@@ -218,6 +214,10 @@ fn to_owned(settings: &[(&str, &str)]) -> Vec<(String, String)> {
     settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
 }
 
+fn report_sole(claim: Claim, has_stood_still: bool) -> Command {
+    Command::Remote(RemoteCommand::ReportRemoteClaim { claim, ownership: Ownership::Sole, newest: 0, has_stood_still })
+}
+
 fn create_store(node: i32, directory: &str) -> Command {
     Command::Remote(RemoteCommand::CreateRemoteStore { node: NodeId(node), directory: directory.to_owned(), token: 7 })
 }
@@ -289,7 +289,9 @@ fn claims_and_readers_ignore_late_and_repeated_commands() {
     let first = site.store().claim;
     let renew =
         |node| Command::Remote(RemoteCommand::RenewRemoteClaim { node: NodeId(node), previous: first, token: 8 });
-    let report = |claim, ownership| Command::Remote(RemoteCommand::ReportRemoteClaim { claim, ownership, newest: 5 });
+    let report = |claim, ownership| {
+        Command::Remote(RemoteCommand::ReportRemoteClaim { claim, ownership, newest: 5, has_stood_still: false })
+    };
     site.ignore(&renew(2));
     site.apply(&report(first, Ownership::Sole));
     site.ignore(&renew(3));
@@ -375,6 +377,22 @@ fn no_broker_proves_continuity_after_a_full_restart() {
 }
 
 #[test]
+fn no_broker_proves_continuity_after_a_standstill() {
+    let mut site = Site::new();
+    let first = site.store().claim;
+    assert!(site.renew(1));
+
+    // A single broker that was frozen reports about a claim that the others have left behind.
+    site.ignore(&report_sole(first, true));
+
+    site.apply(&report_sole(site.store().claim, true));
+    assert_eq!(site.store().verified_index, first.index);
+    site.ignore(&site.vouch(2, 1));
+    assert!(!site.renew(1));
+    assert!(site.renew(2));
+}
+
+#[test]
 fn the_session_of_a_stopped_broker_proves_nothing() {
     let mut site = Site::new();
     let delayed = site.vouch(2, 1);
@@ -388,8 +406,7 @@ fn the_session_of_a_stopped_broker_proves_nothing() {
 
     // The claim waits for node 2 to vouch, until that session has ended.
     let previous = site.store().claim;
-    let report = RemoteCommand::ReportRemoteClaim { claim: previous, ownership: Ownership::Sole, newest: 0 };
-    site.apply(&Command::Remote(report));
+    site.apply(&report_sole(previous, false));
     site.ignore(&Command::Remote(RemoteCommand::RenewRemoteClaim { node: NodeId(1), previous, token: 8 }));
     site.world.fence(2);
     assert!(!site.renew(1));

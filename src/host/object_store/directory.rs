@@ -26,6 +26,7 @@ use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, mkdirat, opena
 use rustix::io::Errno;
 use tokio::sync::Semaphore;
 
+use crate::base::clock::WallMillis;
 use crate::base::executor::{BoxFuture, Executor};
 use crate::base::object_store::{ObjectInfo, ObjectStore, push_listed};
 
@@ -265,7 +266,8 @@ fn collect_objects(directory: &File, prefix: &str, limit: usize, objects: &mut V
     }
     visit_entries(directory, &mut |name, status| {
         if !is_directory(status) {
-            let object = ObjectInfo { key: format!("{prefix}{name}"), size: status.st_size as u64 };
+            let modified = WallMillis(status.st_mtime.saturating_mul(1_000));
+            let object = ObjectInfo { key: format!("{prefix}{name}"), size: status.st_size as u64, modified };
             return push_listed(objects, object, limit);
         }
         match unless_missing(open_directory(directory, &name))? {

@@ -25,6 +25,7 @@ use object_store::{
 use reqwest::Url;
 
 use super::bounded_http::BoundedConnector;
+use crate::base::clock::WallMillis;
 use crate::base::executor::BoxFuture;
 use crate::base::object_store::{ObjectInfo, ObjectStore, push_listed};
 
@@ -178,7 +179,9 @@ impl ObjectStore for S3Store {
                     // Some programs mark a directory with an object, which the crate lists without its last slash.
                     let path: &str = object.location.as_ref();
                     let Some(rest) = path.strip_prefix(full_prefix.as_str()) else { continue };
-                    push_listed(&mut objects, ObjectInfo { key: format!("{prefix}{rest}"), size: object.size }, limit)?;
+                    let modified = WallMillis(object.last_modified.timestamp_millis());
+                    let info = ObjectInfo { key: format!("{prefix}{rest}"), size: object.size, modified };
+                    push_listed(&mut objects, info, limit)?;
                 }
                 let Some(token) = page.page_token else { return Ok(objects) };
                 page = self.list_page(&full_prefix, None, Some(token)).await?;

@@ -16,6 +16,7 @@ use tokio::net::TcpListener;
 use super::directory::write_object;
 use super::s3::S3Store;
 use super::{MAX_DIRECTORY_CALLS, SystemObjectStores};
+use crate::base::clock::WallMillis;
 use crate::base::executor::tests::TestExecutor;
 use crate::base::object_store::tests::check_behaviour;
 use crate::base::object_store::{ObjectInfo, ObjectStore, ObjectStoreFactory};
@@ -170,7 +171,8 @@ async fn partial_files_are_hidden_and_the_old_ones_are_removed() {
 
     let store = open_directory(root.path());
     store.put("key", Bytes::new()).await.unwrap();
-    assert_eq!(store.list("", 9).await.unwrap(), [ObjectInfo { key: "key".to_owned(), size: 0 }]);
+    let modified = WallMillis(fs::metadata(root.path().join("key")).unwrap().mtime() * 1_000);
+    assert_eq!(store.list("", 9).await.unwrap(), [ObjectInfo { key: "key".to_owned(), size: 0, modified }]);
     assert_eq!([old.exists(), recent.exists(), foreign.exists()], [false, true, true]);
 }
 
@@ -280,7 +282,8 @@ async fn s3_listings_follow_pages_up_to_their_limit() {
     let pages = [page("eu/a/", next), page("eu/a/x", next), page("eu/a/y/z", ""), page("eu/a/x", next)];
     let (store, requests) = serve(&pages.each_ref().map(|page| ("200 OK", page.as_str()))).await;
 
-    let expected = ["a/x", "a/y/z"].map(|key| ObjectInfo { key: key.to_owned(), size: 7 });
+    let modified = WallMillis(1_730_818_875_000);
+    let expected = ["a/x", "a/y/z"].map(|key| ObjectInfo { key: key.to_owned(), size: 7, modified });
     assert_eq!(store.list("a/", 2).await.unwrap(), expected);
     assert!(requests.lock()[1].contains("continuation-token=more"));
     // The server now repeats its last page forever.

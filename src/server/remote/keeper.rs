@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join3;
+use futures_util::future::{join3, join4};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
@@ -12,7 +12,7 @@ use super::backup::earlier_lists::{History, OldestLists};
 use super::backup::{BackupStatus, Backups};
 use super::claims::Role;
 use super::kept::KeptObjects;
-use super::round::{Proposal, Schedule, Sight, run_round, submit};
+use super::round::{Proposal, RunningTime, Schedule, Sight, run_round, submit};
 use super::sweep::{Backlog, Planner, Sweep};
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
@@ -103,7 +103,8 @@ impl RemoteService {
 
     async fn run(self) {
         self.0.broker.wait_until_caught_up().await;
-        let mut schedule = Schedule::new(&self.0.broker.image(), self.0.interval);
+        let running = RunningTime::default();
+        let mut schedule = Schedule::new(&self.0.broker.image(), self.0.interval, running.clone());
         let bucket = Box::pin(self.create_directory()).await;
 
         // Backups and sweeps run on the thread of the transfers, so that they cannot delay the claims.
@@ -115,7 +116,7 @@ impl RemoteService {
             join3(service.record_history(), backups, sweeps).await;
         });
         let rounds = Box::pin(self.run_rounds(&bucket, &mut schedule));
-        join3(rounds, Box::pin(self.vouch_for_brokers()), maintenance).await;
+        join4(rounds, running.count(), Box::pin(self.vouch_for_brokers()), maintenance).await;
     }
 
     /// Passes this broker's proof of continuity on to each broker that registers (T8). This cannot wait for the next
@@ -289,7 +290,11 @@ impl RemoteService {
         target: Option<(MetadataIndex, Remote)>,
     ) -> Result<(), HintedError> {
         let broker = &self.0.broker;
-        let latest = || self.0.access.store_state().filter(|store| store.keeper == broker.node());
+        let node = broker.node();
+
+        // After a standstill, the keeper is unknown until its next claim, which decides what is inherited.
+        let latest =
+            || self.0.access.store_state().filter(|store| store.keeper == node && store.known_brokers.contains(&node));
         let mut sweep = Sweep::new(bucket, &latest);
         let is_keeper = self.0.verified.borrow().is_some();
         if is_keeper {
@@ -356,9 +361,9 @@ fn log_inheritance(directory: &str) {
     warn!(
         event = "remote.objects_inherited",
         directory,
-        "all brokers were stopped at the same time, so this cluster cannot rule out that it is a clone. It works \
-         normally, but deletes none of its older objects in the store. Unless another copy of this cluster still \
-         needs them, run `dohle remote claim`"
+        "all brokers were stopped or suspended at the same time, so this cluster cannot rule out that it is a clone. \
+         It works normally, but deletes none of its older objects in the store. Unless another copy of this cluster \
+         still needs them, run `dohle remote claim`"
     );
 }
 

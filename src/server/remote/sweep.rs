@@ -144,7 +144,7 @@ type DeletionRule = fn(&RemoteStore, &OwnerObjects) -> bool;
 /// One pass of deletions.
 pub(super) struct Sweep<'a> {
     bucket: &'a Bucket,
-    /// Returns the latest metadata of the store, or `None` if this node is no longer the keeper.
+    /// Returns the latest metadata of the store, or `None` if this node is no longer the keeper or no longer known.
     latest: &'a (dyn Fn() -> Option<RemoteStore> + Sync),
     /// Whether the pass has ended early, because the store is down or this node may no longer delete.
     is_stopped: bool,

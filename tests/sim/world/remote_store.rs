@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dohle::base::clock::WallMillis;
 use dohle::base::executor::BoxFuture;
 use dohle::base::object_store::{ObjectInfo, ObjectStore, ObjectStoreFactory};
 use tokio::sync::oneshot;
@@ -231,9 +232,11 @@ impl State {
     }
 
     fn list(&self, prefix: &str) -> Vec<ObjectInfo> {
-        let describe =
-            |key: &String| Some(ObjectInfo { key: key.clone(), size: self.visible_bytes(key)?.len() as u64 });
-        self.below(prefix).filter_map(|(key, _)| describe(key)).collect()
+        let describe = |key: &String, written_at: &Duration| {
+            let size = self.visible_bytes(key)?.len() as u64;
+            Some(ObjectInfo { key: key.clone(), size, modified: WallMillis(written_at.as_millis() as i64) })
+        };
+        self.below(prefix).filter_map(|(key, written_at)| describe(key, written_at)).collect()
     }
 
     fn below<'a>(&'a self, prefix: &'a str) -> impl Iterator<Item = (&'a String, &'a Duration)> {
