@@ -11,6 +11,11 @@ use super::secrets::{PASSWORD, Secrets};
 use crate::cluster::Cluster;
 use crate::process::{TIMEOUT, poll_until};
 
+const REFUSED: i32 = 5;
+
+/// The remedy for a source that may hide groups.
+const GROUP_LIST_REMEDY: &str = "Describe on the cluster, or copy no groups";
+
 /// Creates a topic, a group and a user with only the permissions that docs/mirroring.md lists. The user's settings are
 /// in `mirror.properties`.
 fn prepare_source(source: &Cluster) {
@@ -101,6 +106,38 @@ fn check_deleted_copy_is_missed(target: &Cluster) {
     shell(target, 1, &wait).ok();
 }
 
+/// Checks that a user from whom the source may hide groups is accepted only for a mirror that copies none.
+fn check_creation_needs_all_groups(source: &Cluster, target: &Cluster, login: &str) {
+    shell(source, 1, "dohle acl revoke mirror --operation describe --cluster --yes").ok();
+    let create = format!("dohle mirror create primary --from {} --source-config {login}", source.bootstrap());
+    let dry_run = || shell(target, 1, &format!("{create} --dry-run"));
+    let is_refused = |outcome: &Outcome| outcome.err.contains(GROUP_LIST_REMEDY);
+    poll_until("the user is refused", dry_run, is_refused).assert_fails(REFUSED, GROUP_LIST_REMEDY);
+    shell(target, 1, &format!("{create} --exclude-groups '.*' --dry-run")).ok();
+    shell(source, 1, "dohle acl grant mirror --operation describe --cluster").ok();
+}
+
+/// Checks that both kinds of promotion are refused while the source may hide groups, and that others are still copied.
+fn check_promotion_needs_all_groups(source: &Cluster, target: &Cluster) {
+    let run = |command: &str| shell(target, 1, &format!("dohle {command}"));
+
+    // The ACLs need the same permission, so they would prevent a planned promotion too.
+    run("mirror alter primary --no-acls").ok();
+    let script = "dohle acl revoke mirror --operation describe --cluster --yes
+                  dohle group reset auditors --topic orders --to-latest --execute --yes";
+    shell(source, 1, script).ok();
+    poll_until("the listed group is copied", || run("group describe auditors").out, |group| group.contains("orders"));
+    for options in ["--force", "--timeout 2"] {
+        let promote = || run(&format!("mirror promote primary {options} --dry-run"));
+        let is_refused = |outcome: &Outcome| outcome.err.contains(GROUP_LIST_REMEDY);
+        poll_until("the promotion is refused", promote, is_refused).assert_fails(REFUSED, GROUP_LIST_REMEDY);
+    }
+
+    shell(source, 1, "dohle acl grant mirror --operation describe --cluster").ok();
+    run("mirror alter primary --acls").ok();
+    run(&format!("mirror status primary --wait --timeout {}", TIMEOUT.as_secs())).ok();
+}
+
 #[test]
 fn a_mirror_copies_the_acls_of_a_locked_source_and_never_reveals_its_password() {
     let source = locked_node();
@@ -129,6 +166,7 @@ fn a_mirror_copies_the_acls_of_a_locked_source_and_never_reveals_its_password() 
     let as_carol = |command: &str| sh(&format!("{command} --command-config carol.properties"));
     as_carol(&format!("{create} {login}")).assert_fails(1, "User:carol is not a super user");
 
+    check_creation_needs_all_groups(&source, &target, &login);
     sh(&format!("{create} {login} --dry-run")).ok();
     sh(&format!("{create} {login}")).ok();
     sh(&format!("dohle mirror status primary --wait --timeout {}", TIMEOUT.as_secs())).ok();
@@ -151,6 +189,7 @@ fn a_mirror_copies_the_acls_of_a_locked_source_and_never_reveals_its_password() 
     assert!(acls.contains("carol"), "an ACL that the source never had should stay: {acls}");
     check_new_topic_waits_for_acls(&source, &target);
     check_deleted_copy_is_missed(&target);
+    check_promotion_needs_all_groups(&source, &target);
 
     // A failed login is the most likely occasion to quote the credentials.
     shell(&source, 1, "dohle user set-password mirror").ok();
