@@ -84,6 +84,13 @@ pub const STALE_HEADER: &str = "dohle-stale";
 /// The header that marks a list of groups or transactions that lacks those of some coordinators.
 pub const INCOMPLETE_HEADER: &str = "dohle-incomplete";
 
+impl admin::MirrorLoss {
+    /// Returns whether records may have been lost. Otherwise the mark is only for joining topics or missing groups.
+    pub(crate) fn has_lost_records(&self) -> bool {
+        !self.topics.is_empty() || self.has_more_topics
+    }
+}
+
 impl From<ClusterMismatch> for tonic::Status {
     fn from(mismatch: ClusterMismatch) -> Self {
         Self::failed_precondition(mismatch.to_string())

@@ -126,8 +126,7 @@ fn find_local_loss(status: &MirrorStatus, is_delayed: bool) -> Option<Finding> {
     let loss = status.local_loss.as_ref().filter(|_| !status.is_promoted)?;
 
     // A new topic is routine, so its mark is reported only if something keeps the next checkpoint from clearing it.
-    let has_lost_records = !loss.topics.is_empty() || loss.has_more_topics;
-    if !has_lost_records && !is_delayed && loss.kept_by.is_none() {
+    if !loss.has_lost_records() && !is_delayed && loss.kept_by.is_none() {
         return None;
     }
 

@@ -324,11 +324,10 @@ fn format_problems(status: &MirrorStatus) -> Vec<String> {
 
 fn format_local_loss(status: &MirrorStatus, loss: &MirrorLoss) -> String {
     let problem = printable(&LocalLoss::describe(&loss.topics, loss.has_more_topics));
-    let has_lost_records = !loss.topics.is_empty() || loss.has_more_topics;
     let hint = match &loss.kept_by {
         _ if status.is_promoted => "unless you have done so, move the groups back with `dohle group reset`".to_owned(),
         Some(kept_by) => format!("{}. Until then, a forced promotion needs --accept-loss", printable(kept_by)),
-        None if has_lost_records => {
+        None if loss.has_lost_records() => {
             "until the mirror has caught up again, a forced promotion needs --accept-loss".to_owned()
         }
         None => {

@@ -8,12 +8,11 @@
 //! The error is a timeout, so the producer retries until it gives up, and then reports that the outcome is unknown.
 //! After an error that it does not retry, it would renumber its other batches, which may have been copied too.
 
-use super::transactions::batch_info;
 use crate::base::ids::Offset;
 use crate::partition::PartitionError;
 use crate::partition::state::PartitionInner;
 use crate::record::{Batch, BatchHeader, Codec};
-use crate::replication_rules::producers::BatchCheck;
+use crate::replication_rules::producers::{BatchCheck, BatchInfo};
 
 /// The result of comparing a client's batch with a copied one that has the same producer and sequences.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -28,8 +27,12 @@ impl PartitionInner {
     ///
     /// This may wait for the disk, but only for one header, and only for the few batches that have the sequences of a
     /// producer's last five copied ones.
-    pub(super) fn find_copied_original(&mut self, batch: &Batch) -> Result<Option<BatchCheck>, PartitionError> {
-        let found = self.producers.find_copied(&batch_info(batch));
+    pub(super) fn find_copied_original(
+        &mut self,
+        batch: &Batch,
+        info: &BatchInfo,
+    ) -> Result<Option<BatchCheck>, PartitionError> {
+        let found = self.producers.find_copied(info);
         let Some(BatchCheck::Duplicate { base_offset, .. }) = found else { return Ok(None) };
         let stored = self.read_local_header(base_offset)?;
         match stored.map_or(Comparison::Unknown, |stored| compare(&stored, batch)) {

@@ -209,8 +209,8 @@ impl PartitionInner {
             _ => self.producers.check(&infos, leader.high_watermark()),
         };
         let may_repeat_copy = self.copied_end.is_some() && !matches!(verdict, BatchCheck::Duplicate { .. });
-        for batch in batches.iter().filter(|_| may_repeat_copy) {
-            match self.find_copied_original(batch)? {
+        for (batch, info) in batches.iter().zip(&infos).filter(|_| may_repeat_copy) {
+            match self.find_copied_original(batch, info)? {
                 None => {}
                 Some(duplicate) if batches.len() == 1 => return Ok((epoch, duplicate)),
                 // No single result fits a mix of duplicates and new batches.
