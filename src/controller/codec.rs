@@ -120,6 +120,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         | Command::DemoteTopics { .. }
         | Command::FollowSource { .. }
         | Command::SyncMirror { .. }
+        | Command::MarkMirror { .. }
         | Command::ClearMirrorLoss { .. }
         | Command::ReportMirrorProgress { .. } => Request::Mirror(mirrors::encode_command(command)?),
         Command::Remote(it) => Request::Remote(remote::encode_command(it)),

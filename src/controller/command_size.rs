@@ -152,6 +152,7 @@ impl CommandSize {
             | Command::ResumeMirror { .. }
             | Command::DeleteMirror { .. }
             | Command::ReportMirrorProgress { .. }
+            | Command::MarkMirror { .. }
             | Command::ClearMirrorLoss { .. }
             | Command::Remote(
                 RemoteCommand::ChangeRemoteLogs { .. }

@@ -126,6 +126,7 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         | Command::DemoteTopics { .. }
         | Command::FollowSource { .. }
         | Command::ReportMirrorProgress { .. }
+        | Command::MarkMirror { .. }
         | Command::ClearMirrorLoss { .. }
         | Command::Remote(
             RemoteCommand::ChangeRemoteLogs { .. }

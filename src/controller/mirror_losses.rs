@@ -14,7 +14,8 @@
 //! replica cannot lead after a restart without that rule, because its registration removes it from the ISR.
 //!
 //! The same goes for the topics that store the copied offsets. A group that has lost its offset may start at the end of
-//! its input. Only a checkpoint that has stored the offsets of every selected group clears the mark.
+//! its input. Only a checkpoint that has stored the offsets of every selected group clears the mark. A group may
+//! also never have got its offsets. Only the mirror's coordinator knows that, so it requests the mark.
 //!
 //! The output is also missing if the earlier checkpoints have left its topic out. A filter, a local topic of the same
 //! name, or the source's ACLs can cause that. Nothing at the source proves that a topic is new, so every topic that
@@ -115,6 +116,16 @@ fn find_joined(record: &MetadataRecord) -> Option<MirrorId> {
     }
 }
 
+/// Marks a mirror that may lack the offsets of a selected group, unless it is already marked or promoted.
+pub(super) fn mark_for_group(draft: &mut Draft<'_>, mirror: MirrorId) {
+    let mirrors = draft.image().mirrors();
+    let is_unpromoted = mirrors.get(mirror).is_some_and(|mirror| !mirror.is_promoted);
+    if is_unpromoted && mirrors.local_loss(mirror).is_none() {
+        let loss = Some(LocalLoss { index: draft.env.index, ..LocalLoss::default() });
+        draft.record(MetadataRecord::Mirror(MirrorRecord::LossChanged { mirror, loss }));
+    }
+}
+
 /// Clears a mirror's mark if it is still the one at `index`. A newer one needs a newer checkpoint.
 pub(super) fn clear(draft: &mut Draft<'_>, mirror: MirrorId, index: MetadataIndex) {
     if draft.image().mirrors().local_loss(mirror).is_some_and(|loss| loss.index == index) {
@@ -145,7 +156,10 @@ pub(super) fn check_promotion(
              only killed. The copied group offsets may be incomplete, or stand for missing output"
         )
     } else {
-        format!("{loss}. Unless the topic is new at the source, copied group offsets may stand for its records")
+        format!(
+            "{loss}. Such a group may have no offsets here. Unless the topic is new at the source, copied group \
+             offsets may stand for its records"
+        )
     };
 
     // A recovered mirror never copies again, so waiting cannot help.

@@ -302,6 +302,10 @@ pub enum Command {
         node: NodeId,
         partitions: Vec<ProgressReport>,
     },
+    /// Reports that a checkpoint may have left a selected group without offsets. An existing mark stays as it is.
+    MarkMirror {
+        mirror: MirrorId,
+    },
     /// Reports that a checkpoint from after the mirror's mark at `index` is stored. Any other mark stays.
     ClearMirrorLoss {
         mirror: MirrorId,
@@ -512,6 +516,7 @@ fn dispatch_after_bootstrap(draft: &mut Draft<'_>, command: &Command) -> Result<
         | Command::DemoteTopics { .. }
         | Command::FollowSource { .. }
         | Command::SyncMirror { .. }
+        | Command::MarkMirror { .. }
         | Command::ClearMirrorLoss { .. }
         | Command::ReportMirrorProgress { .. } => dispatch_mirror(draft, command),
         Command::Remote(command) => dispatch_remote(draft, command).map(|()| Reply::Done),
@@ -541,6 +546,10 @@ fn dispatch_mirror(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Re
         }
         Command::ReportMirrorProgress { node, partitions } => {
             mirrors::report_progress(draft, *node, partitions);
+            Ok(Reply::Done)
+        }
+        Command::MarkMirror { mirror } => {
+            mirror_losses::mark_for_group(draft, *mirror);
             Ok(Reply::Done)
         }
         Command::ClearMirrorLoss { mirror, index } => {

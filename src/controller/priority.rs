@@ -36,6 +36,7 @@ impl Command {
             | Self::PurgeExpiredTopics
             | Self::AlterPartitions(_)
             | Self::ReportMirrorProgress { .. }
+            | Self::MarkMirror { .. }
             | Self::ClearMirrorLoss { .. }
             | Self::Remote(
                 RemoteCommand::ChangeRemoteLogs { .. }

@@ -77,9 +77,9 @@ pub struct Mirror {
     pub revision: u64,
 }
 
-/// The mark of a mirror whose copies may have lost committed records in this cluster, or that has gained a topic. The
-/// copied group offsets may stand for missing output until a newer checkpoint has stored all of them (M6).
-/// `controller/mirror_losses.rs` sets and clears it.
+/// The mark of a mirror whose copies may have lost committed records in this cluster, that has gained a topic, or that
+/// lacks a group. The group offsets may be missing, or stand for missing output, until a newer checkpoint has stored
+/// all of them (M6). `controller/mirror_losses.rs` sets and clears it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct LocalLoss {
     /// The index of the latest event, which identifies the mark.
@@ -112,7 +112,7 @@ impl LocalLoss {
         loss
     }
 
-    /// Returns whether records may have been lost. Otherwise the mark is only for topics that join the mirror.
+    /// Returns whether records may have been lost. Otherwise the mark is only for joining topics or missing groups.
     pub(crate) fn has_lost_records(&self) -> bool {
         !self.topics.is_empty() || self.has_more_topics
     }
@@ -124,7 +124,7 @@ impl LocalLoss {
         let affected = match topics {
             [] if has_more_topics => "some topics".to_owned(),
             [] => {
-                return "a topic that has joined the mirror, or that a new filter may add, has not caught up"
+                return "a group, or a topic that has joined the mirror or that a new filter may add, has not caught up"
                     .to_owned();
             }
             [name] => format!("topic {name}{others}"),
@@ -172,6 +172,11 @@ pub struct NameFilter {
 }
 
 impl NameFilter {
+    /// Returns true only if this filter selects no name. It compares the patterns as text.
+    pub(crate) fn excludes_everything(&self) -> bool {
+        self.exclude.iter().any(|pattern| pattern == ".*")
+    }
+
     /// Returns false only if `other` selects every name that this filter does. It compares the patterns as text.
     pub(crate) fn may_select_more_than(&self, other: &Self) -> bool {
         let is_subset = |part: &[String], all: &[String]| {

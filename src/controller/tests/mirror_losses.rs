@@ -206,6 +206,19 @@ fn a_filter_that_may_select_more_topics_marks_the_mirror() {
 }
 
 #[test]
+fn a_group_without_offsets_marks_the_mirror() {
+    let mut site = Site::new();
+    let mark = Command::MarkMirror { mirror: site.mirror };
+    site.repeat(&mark);
+    assert!(site.run(&site.force(&[site.orders], true)).is_err(), "the mark should prevent a forced promotion");
+
+    site.repeat(&clear(&site));
+    assert!(site.run(&site.force(&[site.orders], true)).is_ok(), "the mark should have ended");
+    site.repeat(&mark);
+    assert_eq!(find_loss(&site), None, "nothing could clear the mark of a promoted mirror");
+}
+
+#[test]
 fn a_topic_that_joins_other_topics_marks_the_mirror() {
     let mut site = Site::new();
     assert_eq!(site.sync(vec![source("bills", 1)], None), []);

@@ -14,7 +14,8 @@
 //! In the meantime, the group coordinators learn which groups the source has, so that no consumer moves them here.
 //!
 //! A group whose offsets cannot be stored does not hold back the others. It does keep the mirror's mark, because it may
-//! have lost its earlier offsets here. The status then names the group, since waiting would not end the mark.
+//! have lost its earlier offsets here. The status then names the group, since waiting would not end the mark. A
+//! group that may have no offsets here at all also sets the mark, which a forced promotion sees without the source.
 //!
 //! - `reading.rs` defines a checkpoint, and `rules.rs` and `promotion.rs` make all decisions about one.
 //! - `brokers.rs` and `groups.rs` read from the source. `reader.rs` offers their readings to backups.
@@ -44,7 +45,7 @@ use super::peers::{PartitionCopy, describe_copies, follow_starts};
 use super::survey::{NameMatcher, is_kafka_internal};
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
-use crate::base::ids::{LeaderEpoch, MetadataIndex, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
 use crate::base::quote::excerpt;
 use crate::broker::{Broker, CONSUMER_OFFSETS, SubmitError};
@@ -73,7 +74,7 @@ const PROMOTION_RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// the attempts would otherwise go on until one fell between two requests of a running client.
 const PROMOTION_QUIET_TIME: Duration = Duration::from_secs(2);
 
-/// How long the controller may take to clear a mirror's mark. The next round tries again.
+/// How long the controller may take to set or clear a mirror's mark. The next round tries again.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The most skipped groups that a status names.
@@ -87,7 +88,7 @@ pub(super) struct Checkpoints {
     login: ClientProperties,
     tickets: Tickets,
     pending: Option<Checkpoint>,
-    /// The groups that had committed offsets in the last applied checkpoint, or that still keep the mark.
+    /// The groups that had committed offsets in the last applied checkpoint.
     known: BTreeSet<Text>,
     status: CheckpointStatus,
 }
@@ -154,7 +155,13 @@ impl Checkpoints {
         let scope = Scope::of(&image, mirror);
         let filter = NameMatcher::new(&mirror.spec.groups)?;
         let names = scope.names();
-        let query = GroupQuery { filter: &filter, topics: &names, known: &self.known, stable: Vec::new() };
+        let query = GroupQuery {
+            filter: &filter,
+            topics: &names,
+            known: &self.known,
+            needs_complete_list: !mirror.spec.groups.excludes_everything(),
+            stable: Vec::new(),
+        };
         let groups = read_groups(source, &self.brokers, &query).await?;
 
         let unreached = rules::list_unreached(&image, &scope, &groups);
@@ -292,20 +299,12 @@ impl Checkpoints {
             if !starts.is_empty() {
                 follow_starts(round.broker, starts).await;
             }
-            let status = describe(checkpoint, &outcomes, round.mirror);
-            if status.unstored.is_none()
-                && let Some(index) = rules::find_repaired_loss(checkpoint, &image, round.mirror)
-                && let Err(error) = Box::pin(clear_loss(round, index)).await
-            {
-                self.status.held_back_by = Some(format!("failed to record that the mirror has caught up: {error}"));
+            if let Err(error) = Box::pin(update_mark(round, &image, checkpoint, &outcomes)).await {
+                self.status.held_back_by = Some(format!("failed to record whether the mirror has caught up: {error}"));
                 return Ok(None);
             }
-            self.status = status;
-
-            // The source may not list a group that it hides. The next checkpoint would overlook it, and clear the mark.
-            let is_marked = image.mirrors().local_loss(round.mirror.id).is_some();
-            self.known.retain(|id| is_marked && checkpoint.groups.unreadable.contains_key(id));
-            self.known.extend(groups.into_iter().filter(|group| !group.is_share_group).map(|group| group.id));
+            self.status = describe(checkpoint, &outcomes, round.mirror);
+            self.known = groups.into_iter().filter(|group| !group.is_share_group).map(|group| group.id).collect();
             return Ok(self.pending.take().map(|checkpoint| Applied { checkpoint, copies, outcomes }));
         }
         self.status.held_back_by = Some("a group coordinator here is unavailable; run `dohle status`".to_owned());
@@ -338,6 +337,7 @@ impl Checkpoints {
             filter: &group_filter,
             topics: &names,
             known: &self.known,
+            needs_complete_list: !mirror.spec.groups.excludes_everything(),
             stable: promoted.map(|topics| before.partitions_of(&scope.names_among(topics))).unwrap_or_default(),
         };
         let groups = read_groups(source, &self.brokers, &query).await?;
@@ -401,13 +401,29 @@ impl Checkpoints {
     }
 }
 
-/// Makes the controller clear the mirror's mark, unless that is no longer the one at `index`.
-async fn clear_loss(round: Round<'_>, index: MetadataIndex) -> Result<(), SubmitError> {
-    let command = Command::ClearMirrorLoss { mirror: round.mirror.id, index };
+/// Makes the controller set or clear the mirror's mark, if a checkpoint that was applied with `outcomes` requires that.
+async fn update_mark(
+    round: Round<'_>,
+    image: &Image,
+    checkpoint: &Checkpoint,
+    outcomes: &Outcomes,
+) -> Result<(), SubmitError> {
+    let mirror = round.mirror.id;
+    let is_marked = image.mirrors().local_loss(mirror).is_some();
+    let (command, api, event) = if !is_marked && rules::needs_mark(&checkpoint.groups, outcomes) {
+        (Command::MarkMirror { mirror }, "MarkMirror", "may lack the offsets of a group")
+    } else if rules::describe_unstored(&checkpoint.groups, outcomes).is_none()
+        && let Some(index) = rules::find_repaired_loss(checkpoint, image, round.mirror)
+    {
+        let event = "caught up, and stored the offsets of all its groups";
+        (Command::ClearMirrorLoss { mirror, index }, "ClearMirrorLoss", event)
+    } else {
+        return Ok(());
+    };
     let origin = RecordOrigin {
         principal: "broker".to_owned(),
-        api: "ClearMirrorLoss".to_owned(),
-        reason: format!("mirror {} caught up, and stored the offsets of all its groups", round.mirror.name),
+        api: api.to_owned(),
+        reason: format!("mirror {} {event}", round.mirror.name),
         ..RecordOrigin::default()
     };
     Box::pin(round.broker.submit(&command, &origin, COMMAND_TIMEOUT)).await.map(drop)

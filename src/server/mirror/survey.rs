@@ -6,6 +6,7 @@
 
 pub(super) mod acls;
 pub(super) mod catalog;
+pub(super) mod group_list;
 mod names;
 pub(super) mod not_copied;
 mod settings;
@@ -79,7 +80,8 @@ pub struct SurveyedTopic {
     pub exists_here: bool,
 }
 
-/// Surveys the source that `spec` names. Fails if it cannot be reached, is too old, or is this cluster.
+/// Surveys the source that `spec` names. Fails if it cannot be reached, is too old, is this cluster, or may hide groups
+/// that the mirror selects.
 pub async fn survey(world: &World, image: &Image, spec: &MirrorSpec) -> Result<Survey, HintedError> {
     let result = timeout(SURVEY_TIMEOUT, Box::pin(survey_source(world, image, spec))).await;
     result.map_err(|_| HintedError::new("timed out listing what the source has"))?
@@ -99,6 +101,9 @@ async fn survey_source(world: &World, image: &Image, spec: &MirrorSpec) -> Resul
     if image.cluster().id.is_some_and(|id| id.to_string() == catalog.cluster_id) {
         let error = HintedError::new("the source has the cluster id of this cluster");
         return Err(error.with_hint("give the address of a broker of the other cluster"));
+    }
+    if !spec.groups.excludes_everything() {
+        Box::pin(check_group_list(&source, &brokers)).await?;
     }
 
     let mut not_copied = catalog.omitted.list();
@@ -146,6 +151,20 @@ async fn check_version(connection: &BrokerConnection) -> Result<(), HintedError>
     }
     let error = HintedError::new("the source is too old, because it cannot serve records by topic id");
     Err(error.with_hint("upgrade the source to Kafka 3.1 or later"))
+}
+
+/// Fails if a broker may hide groups. One that does not respond is left to the checkpoints, which query them all.
+async fn check_group_list(source: &KafkaCluster, brokers: &[NodeId]) -> Result<(), HintedError> {
+    let mut may_hide_groups = false;
+    query_each(source, brokers, &group_list::build_request(), |response| {
+        may_hide_groups |= !response.error_code.is_error() && !group_list::is_complete(&response);
+    })
+    .await;
+    if !may_hide_groups {
+        return Ok(());
+    }
+    let error = HintedError::new("the source may hide groups from the mirror's user, so their offsets could be lost");
+    Err(error.with_hint("grant the user Describe on the cluster, or copy no groups with `--exclude-groups '.*'`"))
 }
 
 /// Returns the number of ACLs that would be copied, and lists the others.

@@ -3,6 +3,8 @@
 //! A coordinator that was replaced without knowing it reports old offsets. They are safe to store, but an application
 //! would repeat input after a planned promotion. Its successor lists the same groups, so a reading in which two brokers
 //! list one group fails. So does a reading in which no broker lists a group that still has offsets.
+//!
+//! A list from which the source may have omitted groups counts as one more unreadable group, [`UNLISTED`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,6 +14,7 @@ use crate::base::error::HintedError;
 use crate::base::ids::{NodeId, Offset, PartitionIndex};
 use crate::base::quote::excerpt;
 use crate::client::{KafkaCluster, TopicPartition};
+use crate::kafka_wire::messages::describe_cluster::DescribeClusterResponse;
 use crate::kafka_wire::messages::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsResponse,
 };
@@ -21,7 +24,7 @@ use crate::kafka_wire::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponse,
 };
 use crate::kafka_wire::{ApiKey, ErrorCode, Text};
-use crate::server::mirror::survey::NameMatcher;
+use crate::server::mirror::survey::{NameMatcher, group_list};
 
 /// The last version of OffsetFetch that identifies topics by name.
 const MAX_TOPIC_NAME_VERSION: i16 = 9;
@@ -38,12 +41,19 @@ const ENTRY_BYTES: usize = 128;
 const FORBIDDEN: &str = "the source denies access to it; grant the mirror's user Describe on it, or exclude it";
 const UNSUPPORTED: &str = "the source cannot report the offsets of share groups; exclude it with `dohle mirror alter`";
 
+/// Stands for the groups that the source may have omitted from its list.
+const UNLISTED: &str = "(unlisted)";
+const INCOMPLETE: &str = "the source may hide groups; grant the mirror's user Describe on the cluster, or copy no \
+    groups with `--exclude-groups '.*'`";
+
 /// Selects the offsets to read.
 pub(super) struct GroupQuery<'a> {
     pub filter: &'a NameMatcher,
     pub topics: &'a BTreeSet<Text>,
-    /// The groups that had committed offsets in the last applied checkpoint, or that still keep the mirror's mark.
+    /// The groups that had committed offsets in the last applied checkpoint.
     pub known: &'a BTreeSet<Text>,
+    /// Whether the source must confirm that it lists all of its groups.
+    pub needs_complete_list: bool,
     /// The partitions in which to look for the offsets of open transactions.
     pub stable: Vec<(Text, Vec<i32>)>,
 }
@@ -62,11 +72,15 @@ pub(super) async fn read_groups(
     brokers: &SourceBrokers,
     query: &GroupQuery<'_>,
 ) -> Result<SourceGroups, HintedError> {
-    // The members are read before the offsets, so the offsets of a group that appears empty are its last ones.
+    // The permission is checked on both sides of the listing, because it may be granted or revoked in between.
     let mut reader = GroupReader::new(query.topics);
+    reader.check_permission(brokers, query).await?;
+
+    // The members are read before the offsets, so the offsets of a group that appears empty are its last ones.
     let requests = brokers.for_each(&ListGroupsRequest::default());
     let mut receive = |node: NodeId, response: ListGroupsResponse| reader.add_listed(node, &response, query.filter);
     brokers.send_all(requests, i16::MAX, &mut receive).await?;
+    reader.check_permission(brokers, query).await?;
 
     let unlisted = query.known.iter().filter(|id| !reader.awaited.contains_key(*id) && query.filter.matches(id));
     let unlisted: BTreeSet<Text> = unlisted.cloned().collect();
@@ -159,6 +173,24 @@ pub(super) fn divide_partitions(partitions: &[(Text, Vec<i32>)]) -> Vec<Vec<Offs
 impl<'a> GroupReader<'a> {
     pub(super) fn new(topics: &'a BTreeSet<Text>) -> Self {
         Self { topics, awaited: BTreeMap::new(), groups: SourceGroups::default(), bytes: 0 }
+    }
+
+    /// Checks with every broker that it lists all groups, because each has its own copy of the ACLs.
+    async fn check_permission(&mut self, brokers: &SourceBrokers, query: &GroupQuery<'_>) -> Result<(), HintedError> {
+        if !query.needs_complete_list {
+            return Ok(());
+        }
+        let requests = brokers.for_each(&group_list::build_request());
+        let mut receive = |_: NodeId, response: DescribeClusterResponse| self.add_permission(&response);
+        brokers.send_all(requests, i16::MAX, &mut receive).await
+    }
+
+    pub(super) fn add_permission(&mut self, response: &DescribeClusterResponse) -> Result<(), HintedError> {
+        check_code("its cluster", response.error_code)?;
+        if !group_list::is_complete(response) {
+            self.groups.unreadable.insert(Text::from_static(UNLISTED), INCOMPLETE);
+        }
+        Ok(())
     }
 
     pub(super) fn add_listed(

@@ -39,7 +39,10 @@ impl ClusterReader {
     ) -> Result<CommittedOffsets, HintedError> {
         let before = self.brokers.list_named(None, names).await?;
         let filter = NameMatcher::new(&NameFilter::default())?;
-        let query = GroupQuery { filter: &filter, topics: names, known, stable: Vec::new() };
+
+        // No ACL applies to a broker's own client, so no group is hidden from it.
+        let query =
+            GroupQuery { filter: &filter, topics: names, known, needs_complete_list: false, stable: Vec::new() };
         let groups = Box::pin(read_groups(&self.cluster, &self.brokers, &query)).await?;
 
         // No broker lists the groups of a partition without a leader, so they would be missing without any error.

@@ -143,7 +143,8 @@ pub(super) struct Prefix {
 pub(super) struct SourceGroups {
     /// The groups that have offsets in the mirror's topics.
     pub by_id: BTreeMap<Text, SourceGroup>,
-    /// The groups whose offsets the source does not reveal, with the reasons.
+    /// The groups whose offsets the source does not reveal, with the reasons. One entry may stand for all the groups
+    /// that it does not even list.
     pub unreadable: BTreeMap<Text, &'static str>,
 }
 

@@ -293,10 +293,11 @@ pub(super) fn list_skipped<'a>(
 /// Returns why a reached checkpoint cannot clear a mark, unless it has stored the offsets of every selected group.
 pub(super) fn describe_unstored(groups: &SourceGroups, outcomes: &Outcomes) -> Option<String> {
     let is_unstored = |id: &Text| match outcomes.get(id) {
+        // A real group can have the id that stands for the unlisted ones.
+        _ if groups.unreadable.contains_key(id) => true,
         Some(CopyOutcome::Stored) => false,
         // A consumer group gets the source's offsets even while it is being tried here. A share group does not.
         Some(CopyOutcome::InUse | CopyOutcome::Ahead) => groups.by_id.get(id).is_some_and(|group| group.is_share_group),
-        // Only a group that the source does not reveal is skipped without an outcome.
         Some(CopyOutcome::JustCommitted | CopyOutcome::OtherKind | CopyOutcome::NoRoom) | None => true,
     };
     let unstored: Vec<_> = list_skipped(groups, outcomes).filter(|(id, _)| is_unstored(id)).collect();
@@ -304,6 +305,12 @@ pub(super) fn describe_unstored(groups: &SourceGroups, outcomes: &Outcomes) -> O
     let others =
         if rest.is_empty() { String::new() } else { format!(" (and {})", count_of(rest.len() as u64, "other group")) };
     Some(format!("the mirror cannot store the offsets of group {}{others}, because {reason}", excerpt(id)))
+}
+
+/// Returns whether a selected group may have no offsets here, so that its application would start at the end of its
+/// input without any error. A group that is in use here, or is of the other kind, only keeps an existing mark.
+pub(super) fn needs_mark(groups: &SourceGroups, outcomes: &Outcomes) -> bool {
+    !groups.unreadable.is_empty() || outcomes.values().any(|outcome| *outcome == CopyOutcome::NoRoom)
 }
 
 /// Returns what the operator must know about a group's outcome, if anything.

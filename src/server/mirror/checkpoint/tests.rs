@@ -14,6 +14,7 @@ use crate::base::ids::{LeaderEpoch, MetadataIndex, MirrorId, NodeId, Offset, Par
 use crate::client::TopicPartition;
 use crate::coordinator::group::{CopyOutcome, CopyRequest, CopyResponse, GroupCopy, OffsetCopy, Ticket};
 use crate::coordinator::share::StoredState;
+use crate::kafka_wire::messages::describe_cluster::DescribeClusterResponse;
 use crate::kafka_wire::messages::list_groups::{ListGroupsResponse, ListedGroup};
 use crate::kafka_wire::messages::metadata::{MetadataResponse, MetadataResponsePartition, MetadataResponseTopic};
 use crate::kafka_wire::messages::offset_fetch::{
@@ -350,6 +351,44 @@ fn only_a_group_whose_offsets_were_not_stored_keeps_a_mark() {
     it.checkpoint.groups.unreadable.extend(["a", "b"].map(|id| (Text::from(id), "it is hidden")));
     let expected = "the mirror cannot store the offsets of group a (and 1 other group), because it is hidden";
     assert_eq!(rules::describe_unstored(&it.checkpoint.groups, &it.outcomes).as_deref(), Some(expected));
+}
+
+#[test]
+fn a_list_of_groups_is_complete_only_if_every_response_allows_describing_the_cluster() {
+    const DESCRIBE: i32 = 1 << 8;
+    const NOT_REPORTED: i32 = i32::MIN;
+    let topics = BTreeSet::new();
+
+    // Each row has the authorized operations before and after the listing.
+    for (reported, is_complete) in [
+        ([DESCRIBE, i32::MAX], true),
+        ([0, DESCRIBE], false),
+        ([DESCRIBE, 0], false),
+        ([NOT_REPORTED, NOT_REPORTED], false),
+    ] {
+        let mut reader = GroupReader::new(&topics);
+        for cluster_authorized_operations in reported {
+            let response = DescribeClusterResponse { cluster_authorized_operations, ..Default::default() };
+            reader.add_permission(&response).unwrap();
+        }
+        let mut it = Fixture::new();
+        it.second.groups.unreadable = reader.finish().unwrap().unreadable;
+        it.outcomes.insert(Text::from("(unlisted)"), CopyOutcome::Stored);
+
+        let unstored = rules::describe_unstored(&it.second.groups, &it.outcomes);
+        for reason in [unstored, it.compare(&[]).obstacles.pop()] {
+            let names_remedy = reason.map(|reason| reason.contains("Describe on the cluster"));
+            assert_eq!(names_remedy, (!is_complete).then_some(true), "{reported:?}");
+        }
+        assert_eq!(rules::needs_mark(&it.second.groups, &it.outcomes), !is_complete, "{reported:?}");
+    }
+}
+
+#[test]
+fn a_group_without_room_sets_a_mark_and_a_trial_does_not() {
+    let sets_mark = [CopyOutcome::NoRoom, CopyOutcome::InUse]
+        .map(|outcome| rules::needs_mark(&SourceGroups::default(), &Outcomes::from([(Text::from("app"), outcome)])));
+    assert_eq!(sets_mark, [true, false]);
 }
 
 #[test]
