@@ -44,13 +44,15 @@ impl Strays for StraysService {
 
     async fn adopt(&self, request: Request<AdoptStraysRequest>) -> Result<Response<Topic>, Status> {
         let origin = origin(&request, "Strays/Adopt");
-        let AdoptStraysRequest { topic_id, name, configs, allow_deleted_records, validate_only } = request.into_inner();
+        let AdoptStraysRequest { topic_id, name, configs, allow_deleted_records, partitions, validate_only } =
+            request.into_inner();
         let topic = parse_stray(&topic_id)?;
         if configs.get(REMOTE_STORAGE_ENABLE).is_some_and(|value| is_true(value)) {
             Box::pin(self.check_remote_records(topic)).await?;
         }
         let configs = configs.into_iter().collect();
-        let command = Command::AdoptStrays(AdoptStrays { topic, name: name.clone(), configs, allow_deleted_records });
+        let adoption = AdoptStrays { topic, name: name.clone(), configs, allow_deleted_records, partitions };
+        let command = Command::AdoptStrays(adoption);
         self.node.submit_or_validate(command, &origin, validate_only).await?;
         let image = self.node.image()?;
         if validate_only {

@@ -23,9 +23,11 @@ pub(crate) enum StrayCommand {
     #[command(after_help = "\
 First start every broker that held the topic. The most complete replica of each partition becomes its leader.
 Retention is unlimited unless you set it with --config.
+Replicas do not record how many partitions their topic had, so pass --partitions to detect that some are missing.
+An internal topic needs it unless it has the number that this cluster is configured with.
 
 Examples:
-  dohle stray adopt 4L6g3nShT-eMCtK--X86sw
+  dohle stray adopt 4L6g3nShT-eMCtK--X86sw --partitions 12
   dohle stray adopt 4L6g3nShT-eMCtK--X86sw --name orders-old --config cleanup.policy=compact")]
     Adopt {
         /// Id of the topic, as shown by `dohle stray list`
@@ -33,6 +35,9 @@ Examples:
         /// Name of the recreated topic [default: its previous name]
         #[arg(long)]
         name: Option<String>,
+        /// Refuse the adoption unless the topic gets exactly this many partitions
+        #[arg(long, value_name = "N")]
+        partitions: Option<u32>,
         /// Set a topic configuration property (repeatable)
         #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
         config: Vec<(String, String)>,
@@ -67,14 +72,23 @@ pub(super) async fn run(
             print_stream(client.list(ListStraysRequest {}), format_strays, admin, output, console).await?;
             Ok(String::new())
         }
-        StrayCommand::Adopt { topic_id, name, config, allow_deleted_records, dry_run } => {
+        StrayCommand::Adopt { topic_id, name, partitions, config, allow_deleted_records, dry_run } => {
             let configs = configs::to_unique_map(config)?;
             let validate_only = dry_run.is_set();
             let topic_id = topic_id.to_string();
-            let request = AdoptStraysRequest { topic_id, name, configs, allow_deleted_records, validate_only };
+            let request =
+                AdoptStraysRequest { topic_id, name, configs, allow_deleted_records, partitions, validate_only };
             let topic = admin.call(client.adopt(request)).await?;
             if !validate_only {
+                let count = topic_views::count_partitions(&topic);
+                let is_internal = topic.summary.as_ref().is_some_and(|summary| summary.is_internal);
                 topic_views::measure_and_print(topic, admin, output, console).await;
+                if partitions.is_none() && !is_internal && output == Output::Table {
+                    console.eprintln(&format!(
+                        "warning: the topic has {count} partition(s). If it had more, keys now map to other \
+                         partitions: supply the missing ones and adopt it again before you start its producers"
+                    ));
+                }
                 return Ok(String::new());
             }
             Ok(render(&topic.summary.unwrap_or_default(), output, |topic| {

@@ -166,6 +166,7 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
                 name: it.name,
                 configs,
                 allow_deleted_records,
+                partitions: it.partitions,
             })
         }
         Request::PurgeStrays(it) => Command::PurgeStrays { topic: topic(&it.topic_id)? },
@@ -346,6 +347,7 @@ fn encode_adopt_strays(it: &AdoptStrays) -> proto::AdoptStrays {
         name: it.name.clone(),
         configs: encode_settings(&it.configs),
         allow_deleted_records: it.allow_deleted_records,
+        partitions: it.partitions,
     }
 }
 

@@ -7,6 +7,7 @@ use crate::base::error::HintedError;
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, RecoveryId, TopicId, Uuid};
 use crate::base::ledger::Owner;
 use crate::base::rng::Rng;
+use crate::config::internal_topics::InternalTopic;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Node;
 use crate::metadata::partitions::Partition;
@@ -180,6 +181,8 @@ pub type ConfigValues<'a> = BTreeMap<&'a str, &'a str>;
 pub struct Defaults {
     /// The default partition count (`num.partitions`).
     pub partitions: usize,
+    /// The configured partition count of each internal topic, in the order of `InternalTopic::ALL`.
+    pub internal_partitions: [usize; InternalTopic::ALL.len()],
     /// The default replication factor (`default.replication.factor`).
     pub replication_factor: usize,
     /// Whether the default replication factor is lowered to the number of brokers. It is if the key is not set.

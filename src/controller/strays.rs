@@ -13,7 +13,7 @@ use super::configs::to_topic_setting;
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, elections, nodes, remote, remote_guards, topics};
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
-use crate::config::internal_topics::TRANSACTION_STATE;
+use crate::config::internal_topics::{InternalTopic, TRANSACTION_STATE};
 use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
 use crate::metadata::nodes::{StrayTopic, Strays};
 use crate::metadata::partitions::{MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
@@ -33,6 +33,8 @@ pub struct AdoptStrays {
     pub configs: Vec<(String, String)>,
     /// Whether to adopt logs whose start offset is unknown, although deleted records may become readable again.
     pub allow_deleted_records: bool,
+    /// The number of partitions that the topic must have after the adoption.
+    pub partitions: Option<u32>,
 }
 
 pub(super) fn report(
@@ -79,9 +81,12 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
         Some(existing) if partitions.is_empty() || request.name.is_some() || !request.configs.is_empty() => {
             return Err(topic_exists(existing));
         }
-        Some(_) => {}
+        Some(existing) => {
+            check_partition_count(draft, request, &existing.name, existing.partition_count(), partitions.len())?;
+        }
         None => {
             let name = request.name.as_ref().unwrap_or(&holders[0].1.name).clone();
+            check_partition_count(draft, request, &name, 0, partitions.len())?;
             check_remote_records(request, &name, &holders)?;
             create_topic(draft, request, name)?;
         }
@@ -100,6 +105,43 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     }
     super::schema_registry::configure_topic(draft);
     Ok(())
+}
+
+/// Fails if a topic with `current` partitions would not have the expected number once `added` more are adopted.
+///
+/// A log does not record how many partitions its topic had, so nothing else shows that the highest ones are missing.
+/// The count decides which partition has a key, so with a wrong one, coordinators would not find their stored state.
+fn check_partition_count(
+    draft: &Draft<'_>,
+    request: &AdoptStrays,
+    name: &str,
+    current: usize,
+    added: usize,
+) -> Result<(), Rejection> {
+    let total = current + added;
+    let reason = match (request.partitions, configured_partitions(draft, name)) {
+        (Some(expected), _) if expected as usize != total => format!(
+            "topic {name} would have {total} partition(s) instead of {expected}: check that `dohle stray list` shows \
+             every partition that it had"
+        ),
+        (None, Some(_)) if current > 0 => format!(
+            "topic {name} would have {total} partition(s) instead of {current}, so its coordinators would not find \
+             what they have stored with the current count: add --partitions {total} to accept that"
+        ),
+        (None, Some(configured)) if configured != total => format!(
+            "topic {name} would have {total} partition(s), but this cluster is configured for {configured}, and with \
+             a wrong count its coordinators would not find their state: supply any missing partitions, or pass the \
+             number that the topic had with --partitions"
+        ),
+        _ => return Ok(()),
+    };
+    Err(RejectionCode::PolicyViolation.because(reason))
+}
+
+/// Returns the number of partitions with which this cluster would create the topic `name`, if that is internal.
+fn configured_partitions(draft: &Draft<'_>, name: &str) -> Option<usize> {
+    let position = InternalTopic::ALL.iter().position(|topic| topic.name == name)?;
+    draft.image().is_internal_topic(name).then_some(draft.env.defaults.internal_partitions[position])
 }
 
 /// Fails if any replica may begin with deleted records. Even one that would not lead may know of a later deletion.

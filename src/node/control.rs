@@ -17,6 +17,7 @@ use crate::base::error::HintedError;
 use crate::base::executor::Task;
 use crate::base::ids::{DirectoryId, NodeId};
 use crate::base::mutants::Mutant;
+use crate::config::internal_topics::InternalTopic;
 use crate::config::{NodeConfig, Origin, SeedConfig, cluster_settings, key};
 use crate::controller::liveness::FailureDetectorConfig;
 use crate::controller::{CreateCluster, Defaults, SetSecurityStage};
@@ -381,6 +382,7 @@ impl Startup<'_> {
             create_cluster,
             defaults: Defaults {
                 partitions: count(key!("num.partitions")),
+                internal_partitions: InternalTopic::ALL.map(|topic| topic.partitions.map_or(1, count)),
                 replication_factor: count(key!("default.replication.factor")),
                 is_factor_capped: *settings.origin::<i64>(key!("default.replication.factor")) == Origin::Default,
                 delete_grace_ms: settings.number(key!("dohle.topic.delete.grace.ms")),

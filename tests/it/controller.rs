@@ -148,6 +148,7 @@ fn start_controller(
     let create_cluster = CreateCluster { cluster: IDENTITY, initial_voters, configs: Vec::new(), security: None };
     let defaults = Defaults {
         partitions: 1,
+        internal_partitions: [1; 4],
         replication_factor: 1,
         is_factor_capped: false,
         delete_grace_ms: 0,

@@ -382,6 +382,7 @@ impl Cluster {
             caller: Owner::CLUSTER,
             defaults: Defaults {
                 partitions: 1,
+                internal_partitions: [1; 4],
                 replication_factor: 1,
                 is_factor_capped: false,
                 delete_grace_ms: 0,

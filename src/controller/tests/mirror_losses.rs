@@ -82,7 +82,13 @@ fn adopt_partition(site: &mut Site) {
     let strays = Arc::new(BTreeMap::from([(site.orders, stray)]));
     let node = NodeId(1);
     site.world.run_ok(Command::ReportStrays { node, epoch: site.world.epoch(node), strays });
-    let adoption = AdoptStrays { topic: site.orders, name: None, configs: Vec::new(), allow_deleted_records: false };
+    let adoption = AdoptStrays {
+        topic: site.orders,
+        name: None,
+        configs: Vec::new(),
+        allow_deleted_records: false,
+        partitions: None,
+    };
     site.world.run_ok(Command::AdoptStrays(adoption));
 }
 

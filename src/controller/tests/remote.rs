@@ -614,7 +614,8 @@ fn remote_records_that_a_leader_has_found_switch_tiering_on_and_do_not_expire() 
     let strays = Arc::new(BTreeMap::from([(topic, stray)]));
     let node = NodeId(1);
     site.world.run_ok(Command::ReportStrays { node, epoch: site.world.epoch(node), strays });
-    let adoption = AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false };
+    let adoption =
+        AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false, partitions: None };
     site.world.run_ok(Command::AdoptStrays(adoption));
 
     let leader_epoch = site.world.image.topics().get(topic).unwrap().partition(index).unwrap().state.leader_epoch;
@@ -658,7 +659,13 @@ fn an_adopted_stray_looks_for_its_objects_and_a_purged_one_loses_them() {
     let adopted = TopicId(text_id("adopted"));
     let adopt = |settings: &[(&str, &str)]| {
         let configs = to_owned(settings);
-        Command::AdoptStrays(AdoptStrays { topic: adopted, name: None, configs, allow_deleted_records: false })
+        Command::AdoptStrays(AdoptStrays {
+            topic: adopted,
+            name: None,
+            configs,
+            allow_deleted_records: false,
+            partitions: None,
+        })
     };
     site.report_stray(adopted);
     assert_eq!(site.run(&adopt(&[ENABLE, COMPACT])).map(drop), REFUSED);
@@ -686,7 +693,8 @@ fn a_stray_that_may_have_remote_records_is_not_adopted_without_a_decision_about_
         let mut site = Site::new();
         site.report_stray_with_starts(topic, BTreeMap::from([(FIRST, Offset(50))]));
         let configs = to_owned(&settings);
-        let adoption = AdoptStrays { topic, name: Some(name.to_owned()), configs, allow_deleted_records: true };
+        let adoption =
+            AdoptStrays { topic, name: Some(name.to_owned()), configs, allow_deleted_records: true, partitions: None };
         let result = site.run(&Command::AdoptStrays(adoption));
         assert_eq!(result.map(|_| site.log(topic)), expected, "{name} with {settings:?}");
     }

@@ -259,7 +259,8 @@ impl ScriptRunner {
                 let allow_deleted_records = args.plain.contains(&"allow-deleted-records");
                 let untiered = ("remote.storage.enable".to_owned(), "false".to_owned());
                 let configs = if args.plain.contains(&"untiered") { vec![untiered] } else { Vec::new() };
-                Command::AdoptStrays(AdoptStrays { topic, name, configs, allow_deleted_records })
+                let partitions = args.number("partitions");
+                Command::AdoptStrays(AdoptStrays { topic, name, configs, allow_deleted_records, partitions })
             }
             _ => Command::PurgeStrays { topic: stray_id(args.plain[0]) },
         }

@@ -105,7 +105,8 @@ fn full_metadata_does_not_refuse_to_adopt_strays() {
     let strays = Arc::new(Strays::from([(topic, stray)]));
     let epoch = world.epoch(node);
     world.run_ok(Command::ReportStrays { node, epoch, strays });
-    let adoption = AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false };
+    let adoption =
+        AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false, partitions: None };
     world.run_ok(Command::AdoptStrays(adoption));
     assert!(world.image.topics().get(topic).is_some());
 }

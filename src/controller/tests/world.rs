@@ -55,6 +55,7 @@ impl World {
             recovery: RecoveryId::default(),
             defaults: Defaults {
                 partitions: 1,
+                internal_partitions: [1, 1, 2, 1],
                 replication_factor: 1,
                 is_factor_capped: false,
                 delete_grace_ms: 0,

@@ -6,7 +6,7 @@ use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 use super::transactions::txn_producer;
 use crate::accidents::copy_from_clone;
 use crate::cluster::Cluster;
-use crate::health::json;
+use crate::health::{json, wait_for_output};
 use crate::kafka_api::wire::WireClient;
 use crate::process::poll_until;
 
@@ -33,8 +33,13 @@ fn a_new_producer_does_not_get_an_id_from_the_adopted_transaction_log_of_a_clone
         adopted_id = init_transactional(clone, "billing");
     });
 
+    // This cluster is configured for more partitions than the clone's topic had.
+    let adopt = format!("stray adopt {topic_id} --allow-deleted-records");
+    wait_for_output(&cluster, 1, &adopt, 5, "would have 1 partition(s), but this cluster is configured for 50");
+    wait_for_output(&cluster, 1, &format!("{adopt} --partitions 2"), 5, "would have 1 partition(s) instead of 2");
+
     // The broker gets the same block as the clone's did, and still holds it after the adoption.
     init_idempotent(&cluster);
-    json(&cluster, 1, &format!("stray adopt {topic_id} --allow-deleted-records"));
+    json(&cluster, 1, &format!("{adopt} --partitions 1"));
     assert_ne!(init_transactional(&cluster, "shipping"), adopted_id);
 }

@@ -220,7 +220,8 @@ fn old_backup_is_restored(cluster: &mut TestCluster<'_>) -> Outcome {
 
 fn adopt(cluster: &mut TestCluster<'_>, topic: TopicId) -> Outcome {
     // A crash can leave a log with neither a complete manifest nor an epoch file to confirm its start offset.
-    let adoption = AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: true };
+    let adoption =
+        AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: true, partitions: None };
     cluster.submit(Command::AdoptStrays(adoption))?;
     cluster.hosts.advance(Duration::from_millis(200))?;
     cluster.wait_until_healthy()

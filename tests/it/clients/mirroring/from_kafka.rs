@@ -350,13 +350,14 @@ mod java {
         let copy_directories =
             |id, data: &Path| copy_partitions(&kafka.data_directory(id).join("log"), &data.join("log"));
         let dohle = Cluster::start_with(NODES, &["auto.create.topics.enable=false"], copy_directories);
-        let topics = ["__consumer_offsets", "__transaction_state", ORDERS, TRIMMED];
+        let topics = [("__consumer_offsets", 3), ("__transaction_state", 1), (ORDERS, 2), (TRIMMED, 1)];
         let is_complete = |strays: &Value| strays.as_array().is_some_and(|all| all.len() == NODES * topics.len());
         let strays = poll_until("all nodes report their strays", || json_at(dohle.admin(1), "stray list"), is_complete);
-        for topic in topics {
+        for (topic, partitions) in topics {
             let stray = strays.as_array().unwrap().iter().find(|stray| stray["name"] == topic).unwrap();
             let options = if topic == TRIMMED { " --config remote.storage.enable=false" } else { "" };
-            run(&dohle, &format!("stray adopt {}{options}", stray["topic_id"].as_str().unwrap())).ok();
+            let id = stray["topic_id"].as_str().unwrap();
+            run(&dohle, &format!("stray adopt {id} --partitions {partitions}{options}")).ok();
         }
         wait_until_settled(&dohle);
 
