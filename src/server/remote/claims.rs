@@ -26,18 +26,12 @@ use std::time::Duration;
 
 use crate::base::ids::NodeId;
 use crate::controller::{Command, RemoteCommand};
-use crate::metadata::remote::{Claim, Ownership, RemoteStore};
+use crate::metadata::remote::{Ownership, RemoteStore};
 use crate::remote::{GENERATION_SIZE, OwnerObjects, claim_key, conflict_key, generation, unproven_key};
 
 /// The least time that is allowed for each round of a keeper that is not fenced, however short the interval is. A slow
 /// keeper must not be replaced all the time, because its successor deletes nothing in its first rounds.
 const MIN_ROUND_ALLOWANCE: Duration = Duration::from_secs(2);
-
-/// The time between two claims for which the reporting broker need not have been running. The allowance is the larger
-/// of these two. It covers a broker that has restarted, or has seen the earlier claim late, during a change of the
-/// keeper that takes a few intervals (`Role::renewal_delay`).
-pub(super) const MIN_STANDSTILL_ALLOWANCE: Duration = Duration::from_secs(300);
-pub(super) const STANDSTILL_ALLOWANCE_INTERVALS: u32 = 10;
 
 /// The next action of a broker.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -60,14 +54,14 @@ impl Step {
 }
 
 /// Decides the next step of `node`. Both `store` and `owner` may be out of date by any amount. `is_due` is set if
-/// the node has waited long enough to start a round, or to finish another's. `max_gap` is the time between the last two
-/// claims that the node can explain. `token` is random.
+/// the node has waited long enough to start a round, or to finish another's. `has_stood_still` goes into a report about
+/// the current claim (`standstill.rs`). `token` is random.
 pub(super) fn next_step(
     node: NodeId,
     store: &RemoteStore,
     owner: &OwnerObjects,
     is_due: bool,
-    max_gap: Duration,
+    has_stood_still: bool,
     token: u64,
 ) -> Step {
     let claim = store.claim;
@@ -77,7 +71,6 @@ pub(super) fn next_step(
     }
     let renew = Step::submit(Command::Remote(RemoteCommand::RenewRemoteClaim { node, previous: claim, token }));
     let newest = newest_number(owner);
-    let has_stood_still = has_unexplained_gap(store, owner, max_gap);
     let report = |ownership| {
         Step::submit(Command::Remote(RemoteCommand::ReportRemoteClaim { claim, ownership, newest, has_stood_still }))
     };
@@ -113,18 +106,6 @@ pub(super) fn next_step(
     } else {
         report(Ownership::Sole)
     }
-}
-
-/// Returns whether more than `max_gap` may have passed between the last two claims. Only the store's clock can show
-/// that, because those of a suspended machine may stand still with it.
-fn has_unexplained_gap(store: &RemoteStore, owner: &OwnerObjects, max_gap: Duration) -> bool {
-    // An operator's claim needs no proof of continuity, and one that has inherited has none to lose.
-    let has_inherited = store.inherited_before == Some(store.claim);
-    let Some(previous) = store.previous_claim.filter(|_| !has_inherited) else { return false };
-
-    let written_at = |claim: Claim| owner.claim_times.get(&(claim.number, claim.token)).copied();
-    let times = written_at(previous).zip(written_at(store.claim));
-    times.is_none_or(|(earlier, later)| later.abs_diff(earlier) > max_gap)
 }
 
 /// Writes the conflict notice of a cluster that has lost, unless an operator has decided against that cluster since.

@@ -18,6 +18,7 @@ mod kept;
 mod lost_objects;
 mod restore;
 mod round;
+mod standstill;
 #[cfg(test)]
 mod store_tests;
 mod sweep;

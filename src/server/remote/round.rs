@@ -3,18 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::claims::{
-    MIN_STANDSTILL_ALLOWANCE, Role, STANDSTILL_ALLOWANCE_INTERVALS, Step, begin_generation, next_step,
-};
+use super::claims::{Role, Step, begin_generation, next_step};
 use super::error::OperationError;
 use super::lost_objects::find_lost_directory;
+use super::standstill::{RunningTime, StandstillDetector};
 use super::take_checks::check_take;
 use crate::base::error::HintedError;
 use crate::base::ids::NodeId;
-use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::controller::{Command, RemoteCommand};
 use crate::metadata::Image;
@@ -31,62 +29,29 @@ const MAX_STEPS: usize = 12;
 const OWNER_TEXT: &str = "A Dohle cluster uses this directory. Do not delete this object.\n";
 const FORK_TEXT: &str = "Two copies of a Dohle cluster may have run with this directory.\n";
 
-/// The length of the sleeps from which the running time is added up.
-const TICK: Duration = Duration::from_secs(1);
-
-/// The time for which this process has been running. It leaves out a suspension even if the monotonic clock shows it.
-#[derive(Clone, Default)]
-pub(super) struct RunningTime(Arc<Mutex<Duration>>);
-
-impl RunningTime {
-    /// Keeps the time up to date, and never returns.
-    pub async fn count(&self) {
-        loop {
-            let started_at = Instant::now();
-            sleep(TICK).await;
-            *self.0.lock() += started_at.elapsed().min(TICK * 2);
-        }
-    }
-
-    fn total(&self) -> Duration {
-        *self.0.lock()
-    }
-}
-
 /// Measures how long the claim has stayed the same.
 pub(super) struct Schedule {
     interval: Duration,
     claim: Option<Claim>,
     changed_at: Instant,
     has_seen_change: bool,
-    running: RunningTime,
-    /// The running time at which this process first saw `claim`.
-    seen_at: Duration,
-    /// The same for the claim before it, or `seen_at` if this process has missed that one.
-    previous_seen_at: Duration,
+    standstill: StandstillDetector,
 }
 
 impl Schedule {
     pub fn new(image: &Image, interval: Duration, running: RunningTime) -> Self {
-        let claim = image.remote().store().map(|store| store.claim);
-        let now = running.total();
-        Self {
-            interval,
-            claim,
-            changed_at: Instant::now(),
-            has_seen_change: false,
-            running,
-            seen_at: now,
-            previous_seen_at: now,
+        let mut standstill = StandstillDetector::new(interval, running);
+        if let Some(store) = image.remote().store() {
+            standstill.observe(store);
         }
+        let claim = image.remote().store().map(|store| store.claim);
+        Self { interval, claim, changed_at: Instant::now(), has_seen_change: false, standstill }
     }
 
     /// Notes the current claim, and returns the role of `node`.
     pub fn observe(&mut self, node: NodeId, image: &Image, store: &RemoteStore) -> Role {
+        self.standstill.observe(store);
         if self.claim != Some(store.claim) {
-            let now = self.running.total();
-            self.previous_seen_at = if self.claim == store.previous_claim { self.seen_at } else { now };
-            self.seen_at = now;
             self.claim = Some(store.claim);
             self.changed_at = Instant::now();
             self.has_seen_change = true;
@@ -98,13 +63,6 @@ impl Schedule {
     fn is_due(&mut self, node: NodeId, image: &Image, store: &RemoteStore) -> bool {
         let role = self.observe(node, image, store);
         self.changed_at.elapsed() >= role.renewal_delay(self.interval)
-    }
-
-    /// Returns the longest time between the last two claims that does not show that the cluster has stood still (T8).
-    fn max_gap(&self) -> Duration {
-        let allowance = self.interval.saturating_mul(STANDSTILL_ALLOWANCE_INTERVALS).max(MIN_STANDSTILL_ALLOWANCE);
-        let observed = self.running.total().saturating_sub(self.previous_seen_at);
-        observed.saturating_add(allowance)
     }
 }
 
@@ -155,11 +113,14 @@ async fn take_steps(
         drop(image);
 
         // Only an operator's claim has no schedule, and it ends the effect of a false alarm at once.
-        let max_gap = schedule.as_ref().map_or(MIN_STANDSTILL_ALLOWANCE, |schedule| schedule.max_gap());
+        let has_stood_still = match schedule.as_mut() {
+            Some(schedule) => schedule.standstill.check(&store, &owner),
+            None => StandstillDetector::default().check(&store, &owner),
+        };
 
         // A round that takes longer than the interval must still end.
         let token = broker.world().entropy.next_u64();
-        match next_step(node, &store, &owner, is_due && !has_renewed, max_gap, token) {
+        match next_step(node, &store, &owner, is_due && !has_renewed, has_stood_still, token) {
             Step::Submit(command) => {
                 has_renewed |= matches!(*command, Command::Remote(RemoteCommand::RenewRemoteClaim { .. }));
                 submit(broker, &command, "KeepRemoteStore").await?;
@@ -337,43 +298,4 @@ pub(super) async fn submit(broker: &Broker, command: &Command, api: &str) -> Res
     };
     let submitted = Box::pin(broker.submit(command, &origin, SUBMIT_TIMEOUT)).await;
     submitted.map(drop).map_err(|error| HintedError::new(error.to_string()))
-}
-
-#[cfg(test)]
-mod tests {
-    use futures_util::FutureExt;
-    use tokio::time::{advance, timeout};
-
-    use super::*;
-    use crate::base::ids::MetadataIndex;
-
-    const MINUTE: Duration = Duration::from_secs(60);
-
-    #[tokio::test(start_paused = true)]
-    async fn the_running_time_leaves_out_a_jump_of_the_clock() {
-        let running = RunningTime::default();
-        let mut counting = Box::pin(running.count());
-        assert!(counting.as_mut().now_or_never().is_none());
-        advance(MINUTE * 60).await;
-        assert!(timeout(MINUTE, counting).await.is_err());
-        assert!((MINUTE..MINUTE + TICK * 3).contains(&running.total()), "{:?}", running.total());
-    }
-
-    #[tokio::test]
-    async fn only_the_running_time_since_the_previous_claim_explains_a_gap() {
-        let running = RunningTime::default();
-        let image = Image::default();
-        let mut schedule = Schedule::new(&image, MINUTE, running.clone());
-        let created = RemoteStore::created(NodeId(1), "cluster", 7, MetadataIndex(0));
-        let claim = |number: u64| Claim { number, token: 7, index: MetadataIndex(number) };
-
-        // An outage of an hour precedes claim 4, and the process misses claim 6.
-        for (number, minutes, expected) in [(2, 1, 10), (3, 1, 11), (4, 60, 70), (5, 1, 11), (7, 60, 10)] {
-            *running.0.lock() += MINUTE * minutes;
-            let previous_claim = Some(claim(number - 1));
-            let store = RemoteStore { claim: claim(number), previous_claim, ..created.clone() };
-            schedule.observe(NodeId(1), &image, &store);
-            assert_eq!(schedule.max_gap(), MINUTE * expected, "claim {number}");
-        }
-    }
 }

@@ -6,9 +6,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
-use crate::base::clock::WallMillis;
 use crate::base::ids::MetadataIndex;
 use crate::base::rng::Rng;
+use crate::metadata::remote::Claim;
 
 const SEEDS: u64 = 300;
 const NODES: usize = 3;
@@ -143,8 +143,7 @@ impl Model {
         let Cluster { history, nodes } = &mut self.clusters[cluster];
         let Node { applied, listing, directory } = &mut nodes[node];
         let owner = listing.get_or_insert_with(|| self.directories[*directory].list());
-        let step =
-            next_step(NodeId(node as i32), &history[*applied], owner, is_due, Duration::MAX, self.rng.next_u64());
+        let step = next_step(NodeId(node as i32), &history[*applied], owner, is_due, false, self.rng.next_u64());
         Request { cluster, directory: *directory, step }
     }
 
@@ -441,39 +440,6 @@ fn the_markers_of_restarts_are_deleted_once_a_later_one_replaces_them() {
     let unproven = vec![(5, 7), (11, 7), (13, 7), (15, 7), (20, 7)];
     let owner = OwnerObjects { unproven, forks: vec![(12, 8)], ..OwnerObjects::default() };
     assert_eq!(delete_outdated(&store, &owner), Step::Delete(vec![unproven_key(11, 7), unproven_key(13, 7)]));
-}
-
-#[test]
-fn a_report_shows_whether_the_cluster_has_stood_still() {
-    let claim = |number: u64| Claim { number, token: 7, index: MetadataIndex(number) };
-    let renewed = RemoteStore {
-        claim: claim(3),
-        previous_claim: Some(claim(2)),
-        readers: BTreeSet::from([NodeId(0)]),
-        ..RemoteStore::created(NodeId(0), "cluster", 7, MetadataIndex(0))
-    };
-    let inheriting = RemoteStore { inherited_before: Some(claim(3)), ..renewed.clone() };
-    let inherited = RemoteStore { inherited_before: Some(claim(2)), ..renewed.clone() };
-    let taken = RemoteStore { previous_claim: None, ..renewed.clone() };
-    for (case, store, gap_ms, has_stood_still) in [
-        ("the gap is explained", &renewed, Some(600_000), false),
-        ("the gap is longer", &renewed, Some(600_001), true),
-        ("the store's clock was set back", &renewed, Some(-600_001), true),
-        ("the previous claim is gone", &renewed, None, true),
-        ("an earlier claim has inherited", &inherited, Some(600_001), true),
-        ("this claim has inherited", &inheriting, Some(600_001), false),
-        ("an operator has made the claim", &taken, Some(600_001), false),
-    ] {
-        let mut claim_times = BTreeMap::from([((3, 7), WallMillis(1_000_000))]);
-        claim_times.extend(gap_ms.map(|gap: i64| ((2, 7), WallMillis(1_000_000 - gap))));
-        let claims = claim_times.keys().copied().collect();
-        let owner = OwnerObjects { has_marker: true, claims, claim_times, ..OwnerObjects::default() };
-
-        let step = next_step(NodeId(0), store, &owner, false, Duration::from_secs(600), 8);
-        let ownership = Ownership::Sole;
-        let report = RemoteCommand::ReportRemoteClaim { claim: claim(3), ownership, newest: 3, has_stood_still };
-        assert_eq!(step, Step::submit(Command::Remote(report)), "{case}");
-    }
 }
 
 #[test]
