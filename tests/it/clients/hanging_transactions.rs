@@ -483,6 +483,17 @@ fn a_late_batch_is_aborted_without_an_operator_and_a_slow_transaction_is_not() {
 }
 
 #[test]
+fn verification_can_be_switched_off_without_a_restart() {
+    let cluster = Cluster::start(1, &["transaction.state.log.num.partitions=1"]);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    let producer_id = init_billing(&cluster);
+    json(&cluster, 1, "config set transaction.partition.verification.enable=false");
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    let send = || send_late_batch(&mut wire, producer_id, 0);
+    poll_until("the batch is accepted", send, |code| *code == ErrorCode::None);
+}
+
+#[test]
 fn a_batch_that_an_administrator_has_aborted_stays_aborted_if_the_next_commit_is_lost_too() {
     let mut cluster = Cluster::new(1, &[]);
     cluster.configure(1, &["transaction.partition.verification.enable=false"]);

@@ -60,6 +60,16 @@ fn stopping_coordinator_keeps_acknowledged_commits_and_returns_only_retriable_er
 }
 
 #[test]
+fn no_broker_is_the_coordinator_before_the_internal_topic_exists() {
+    let cluster = Cluster::start(1, &[]);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    let heartbeat = HeartbeatRequest { group_id: GROUP.into(), ..Default::default() };
+    assert_eq!(wire.call(4, &heartbeat).error_code, ErrorCode::NotCoordinator);
+    let end = EndTxnRequest { transactional_id: "till".into(), committed: true, ..Default::default() };
+    assert_eq!(wire.call(1, &end).error_code, ErrorCode::NotCoordinator);
+}
+
+#[test]
 fn former_coordinator_returns_not_coordinator() {
     let mut cluster = Cluster::start(3, &["auto.leader.rebalance.enable=false"]);
     create(&mut WireClient::connect(cluster.kafka(1)), vec![topic(TOPIC, 1, 3)], false);

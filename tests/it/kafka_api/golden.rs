@@ -83,7 +83,7 @@ fn responses_match_those_recorded_from_kafka() {
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
-fn set_for_all_brokers(wire: &mut WireClient, name: &'static str, value: &'static str) {
+pub(super) fn set_for_all_brokers(wire: &mut WireClient, name: &'static str, value: &'static str) {
     let configs = vec![AlterableConfig { name: name.into(), value: Some(value.into()), ..Default::default() }];
     let resource = AlterConfigsResource { resource_type: 4, configs, ..Default::default() };
     let request = IncrementalAlterConfigsRequest { resources: vec![resource], ..Default::default() };

@@ -12,6 +12,7 @@ use dohle::kafka_wire::messages::streams_group_heartbeat::{
 
 use super::admin::{TOPIC, create, describe, topic, value};
 use super::coordinators::group_coordinator;
+use super::golden::set_for_all_brokers;
 use super::wire::WireClient;
 use crate::cluster::Cluster;
 use crate::process::poll_until;
@@ -20,6 +21,7 @@ const INPUT: &str = "words";
 
 const MISSING_SOURCE_TOPICS: i8 = 1;
 pub const MISSING_INTERNAL_TOPICS: i8 = 3;
+const ASSIGNMENT_DELAYED: i8 = 5;
 
 /// The settings with which a group gets its tasks at once.
 pub const SETTINGS: &[&str] = &[
@@ -177,6 +179,26 @@ fn a_group_creates_its_internal_topics_becomes_stable_and_commits() {
     );
     assert_eq!(member.heartbeat(&mut wire).error_message, None);
     assert_eq!(describe_group(&mut wire, "app").error_code, ErrorCode::UnsupportedVersion);
+}
+
+#[test]
+fn a_new_assignment_interval_applies_without_a_restart() {
+    let settings = [
+        "offsets.topic.num.partitions=1",
+        "group.streams.initial.rebalance.delay.ms=0",
+        "group.streams.max.assignment.interval.ms=3600000",
+        "group.streams.assignment.interval.ms=3600000",
+    ];
+    let cluster = Cluster::start(1, &settings);
+    group_coordinator(cluster.kafka(1), "app");
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    assert_eq!(Member::new("app", word_count()).status(&mut wire, ASSIGNMENT_DELAYED), "");
+    let mut second = Member::new("app", word_count());
+    second.request.member_id = "second".into();
+    assert!(second.status(&mut wire, ASSIGNMENT_DELAYED).contains("assignment interval"));
+
+    set_for_all_brokers(&mut wire, "group.streams.assignment.interval.ms", "0");
+    poll_until("the assignment is computed", || second.status(&mut wire, ASSIGNMENT_DELAYED), String::is_empty);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::harness::*;
-use crate::base::ids::ProducerId;
+use crate::base::ids::{MetadataIndex, ProducerId};
 use crate::base::ledger::Owner;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::{ClientInfo, GroupCoordinatorShard, StreamsHeartbeat, StreamsStatus};
@@ -16,6 +16,7 @@ use crate::kafka_wire::messages::streams_group_heartbeat::{
     TopicInfo, Topology,
 };
 use crate::kafka_wire::{ErrorCode, Text};
+use crate::metadata::MetadataRecord;
 
 /// A simulated stream thread. It reports its tasks only after a change or a failure, as the Java client does.
 pub(super) struct Thread {
@@ -211,6 +212,24 @@ fn a_group_gets_tasks_once_its_internal_topics_exist_and_stays_stable_after_a_fa
     thread.must_report = true;
     assert_eq!(thread.heartbeat(&mut shard).error_code, ErrorCode::None);
     assert_eq!(thread.active, BTreeSet::from([0]));
+}
+
+#[test]
+fn a_description_reuses_the_layout_until_the_topics_change() {
+    let changelog_partitions = |shard: &mut TestShard| {
+        let budget = ResponseBudget::default();
+        let reply = shard.with(|groups, env| groups.describe_streams_group(env, &"g".into(), &budget));
+        let subtopologies = reply.response.topology.unwrap().subtopologies.unwrap();
+        subtopologies[0].state_changelog_topics[0].partitions
+    };
+    let mut shard = TestShard::new();
+    settle(&mut shard, &mut [Thread::new("a", "p")]);
+
+    // The group is not notified of this deletion, so only a new layout would show it.
+    shard.image.apply(MetadataIndex(1), &MetadataRecord::TopicDeleted { topic: ORDERS });
+    assert_eq!(changelog_partitions(&mut shard), 3);
+    shard.create_topic(9, "other", 1);
+    assert_eq!(changelog_partitions(&mut shard), 0);
 }
 
 #[test]
