@@ -98,10 +98,11 @@ impl Coordinators<'_> {
         Ok(i16::try_from(replicas).unwrap_or(i16::MAX))
     }
 
-    /// Returns the local coordinator for a group or transactional id, if this broker hosts the id's partition.
+    /// Returns the local coordinator for a group or transactional id, if this broker hosts the id's partition. As in
+    /// Kafka, the error is NOT_COORDINATOR even before the topic exists. The client's next lookup then creates it.
     pub(crate) fn shard<C: HostedCoordinator>(self, id: &str) -> Result<Arc<Shard<C>>, ErrorCode> {
         let image = self.broker.image();
-        let topic = image.topics().named(C::TOPIC.name).ok_or(ErrorCode::CoordinatorNotAvailable)?;
+        let topic = image.topics().named(C::TOPIC.name).ok_or(ErrorCode::NotCoordinator)?;
         let index = partition_for(id, topic.partition_count());
         self.shard_at(index).ok_or(ErrorCode::NotCoordinator)
     }
