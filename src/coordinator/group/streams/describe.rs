@@ -47,8 +47,10 @@ impl StreamsGroup {
         response.members = self.state.members.iter().map(|(id, member)| describe_member(id, member)).collect();
         if let Some(topology) = &self.state.topology {
             // Only heartbeats refresh the group's own layout, and an empty group has none.
-            let layout = resolve(topology, env.image, self.standby_replicas(env));
-            response.topology = Some(describe_topology(topology, &layout));
+            response.topology = Some(match self.current_layout(env) {
+                Some(layout) => describe_topology(topology, layout),
+                None => describe_topology(topology, &resolve(topology, env.image, self.standby_replicas(env))),
+            });
         }
         Reply { response, after: self.written_at }
     }

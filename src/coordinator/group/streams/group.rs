@@ -176,14 +176,18 @@ impl StreamsGroup {
         changes.map(|change| change.to_record(&self.id)).collect()
     }
 
+    /// Returns the layout of the group's stored topology, unless its topics or settings may have changed since.
+    pub(super) fn current_layout(&self, env: &Env<'_>) -> Option<&Arc<Layout>> {
+        let is_reusable = !self.topics_changed && self.state.topology.is_some();
+        self.layout.as_ref().filter(|layout| is_reusable && layout.standby_replicas == self.standby_replicas(env))
+    }
+
     /// Returns the layout of `topology`, which is the group's own or is about to be stored as that.
     pub(super) fn refresh_layout(&mut self, env: &Env<'_>, topology: &Topology) -> Arc<Layout> {
-        let standby_replicas = self.standby_replicas(env);
-        let is_reusable = !self.topics_changed && self.state.topology.is_some();
-        if let Some(layout) = self.layout.as_ref().filter(|it| is_reusable && it.standby_replicas == standby_replicas) {
+        if let Some(layout) = self.current_layout(env) {
             return Arc::clone(layout);
         }
-        let layout = Arc::new(resolve(topology, env.image, standby_replicas));
+        let layout = Arc::new(resolve(topology, env.image, self.standby_replicas(env)));
         if self.layout.as_ref() != Some(&layout) {
             self.endpoints.invalidate();
         }
