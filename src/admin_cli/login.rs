@@ -9,6 +9,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 
 use base64::Engine;
@@ -25,6 +26,7 @@ use crate::base::error::HintedError;
 use crate::base::network::Connection;
 use crate::cli_core::credentials::{ADMIN_CONNECT_TIMEOUT, ClientProperties, LocalCredentials};
 use crate::client::{is_loopback, start_tls};
+use crate::grpc::methods::may_change;
 use crate::peer_transport;
 use crate::tls::token;
 
@@ -33,13 +35,20 @@ use crate::tls::token;
 pub(super) struct AdminChannel {
     channel: Channel,
     authorization: Option<HeaderValue>,
+    /// The clones share this flag, because each gRPC client has its own clone.
+    has_sent_change: Arc<AtomicBool>,
 }
 
 impl AdminChannel {
     pub(super) async fn open(connection: Connection, authorization: Option<HeaderValue>) -> io::Result<Self> {
         let channel =
             peer_transport::channel_over(connection, peer_transport::Lane::Control).await.map_err(io::Error::other)?;
-        Ok(Self { channel, authorization })
+        Ok(Self { channel, authorization, has_sent_change: Arc::default() })
+    }
+
+    /// Returns whether any request on this connection was for a method that can change something.
+    pub(super) fn has_sent_change(&self) -> bool {
+        self.has_sent_change.load(Ordering::Relaxed)
     }
 }
 
@@ -53,6 +62,7 @@ impl Service<Request<Body>> for AdminChannel {
     }
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
+        self.has_sent_change.fetch_or(may_change(request.uri().path()), Ordering::Relaxed);
         request.headers_mut().extend(self.authorization.clone().map(|value| (AUTHORIZATION, value)));
         self.channel.call(request)
     }

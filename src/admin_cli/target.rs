@@ -187,9 +187,18 @@ impl AdminClient {
             }
             // A node that responds reports an unknown outcome itself. Only a failure of the connection has a source.
             Some(Err(status)) if status.source().is_none() => Err(self.status_error(&status)),
-            Some(Err(status)) => Err(mention_unknown_outcome(self.status_error(&status))),
-            None => Err(mention_unknown_outcome(self.timeout_error(limit))),
+            Some(Err(status)) => Err(self.mention_unknown_outcome(self.status_error(&status))),
+            None => Err(self.mention_unknown_outcome(self.timeout_error(limit))),
         }
+    }
+
+    /// Adds to the error of a call without a response that the node may have received a change, if one was sent. The
+    /// text has a condition, because a dry run uses the same method, and a read may follow a change.
+    fn mention_unknown_outcome(&self, mut error: CliError) -> CliError {
+        if self.login.channel.has_sent_change() {
+            error.message += "; if the request was a change, it may have taken effect, or may still do so";
+        }
+        error
     }
 
     /// Prints a warning if the node has marked its last response as stale.
@@ -288,13 +297,6 @@ impl AdminClient {
     }
 }
 
-/// Adds to the error of a call without a response that the node may have received the request. The text has a
-/// condition, because reads and dry runs take the same path as changes.
-fn mention_unknown_outcome(mut error: CliError) -> CliError {
-    error.message += "; if the request was a change, it may have taken effect, or may still do so";
-    error
-}
-
 /// Converts `http://HOST:PORT/`, as used by health probes and browsers, to `HOST:PORT`. Rejects other schemes.
 pub(super) fn strip_scheme(address: &str) -> Result<&str, CliError> {
     match address.split_once("://") {
@@ -361,6 +363,7 @@ mod tests {
     use super::*;
     use crate::base::executor::BoxFuture;
     use crate::base::network::{ByteStream, Connection, DetachedStream, Listener, Network, forward_stream};
+    use crate::grpc::admin::{ClusterStatusRequest, FinalizeUpgradeRequest};
     use crate::host;
 
     /// The address at which [`SilentNetwork`] accepts connections.
@@ -419,14 +422,26 @@ mod tests {
         }
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn a_change_without_a_response_may_have_taken_effect() {
+    async fn connect_to_silent_node() -> AdminClient {
         let (client, server) = duplex(64 * 1024);
         let connection: Connection = Box::new(UnreadStream { client, _server: server });
         let channel = AdminChannel::open(connection, None).await.unwrap();
         let login = Login { channel, advice: HintedError::default(), is_downgraded: false };
         let address = BUSY_NODE.to_owned();
-        let admin = AdminClient { address, login, is_stale: false.into(), is_incomplete: false.into() };
+        AdminClient { address, login, is_stale: false.into(), is_incomplete: false.into() }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_without_a_response_has_no_effect_to_mention() {
+        let admin = connect_to_silent_node().await;
+        let error = admin.call(admin.cluster_client().status(ClusterStatusRequest::default())).await.unwrap_err();
+        assert!(!error.message.contains("taken effect"), "{}", error.message);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_change_without_a_response_may_have_taken_effect() {
+        let admin = connect_to_silent_node().await;
+        admin.call(admin.cluster_client().finalize_upgrade(FinalizeUpgradeRequest::default())).await.unwrap_err();
         let describe = |status: Option<Status>| {
             let result = admin.finish_call::<()>(status.map(Err), Duration::from_secs(15));
             result.unwrap_err().message

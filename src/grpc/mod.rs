@@ -13,6 +13,7 @@ mod codec;
 mod decoded_size;
 mod hints;
 pub(crate) mod limits;
+pub(crate) mod methods;
 pub(crate) mod sentences;
 mod server;
 mod unavailable;

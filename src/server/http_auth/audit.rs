@@ -20,14 +20,13 @@ use crate::base::object_store::StoreUrl;
 use crate::base::quote::excerpt;
 use crate::base::sync::Mutex;
 use crate::grpc::admin::reset_group_request::Target;
+use crate::grpc::methods::{admin_method, only_describes, reads_data};
 use crate::grpc::{ReceivedMessage, admin as proto};
 use crate::metadata::acls::{CLUSTER_NAME, ResourceType};
 use crate::server::audit::{
     Actor, Admission, AuditLog, Category, Outcome, PartResult, Port, RequestEvents, describe_setting,
     describe_throttle, resource_name,
 };
-
-const ADMIN_PACKAGE: &str = "/dohle.admin.v1.";
 
 /// The size above which a rejected request is recorded without its resources, so that it is not decoded at great cost.
 const MAX_DESCRIBED_REJECTION_BYTES: usize = 16 * 1024;
@@ -94,7 +93,7 @@ fn partition_key(topic: &str, partition: i32) -> String {
 
 /// Returns the method of the request for `path`, if it is recorded.
 fn find_method<'a>(log: &AuditLog, path: &'a str) -> Option<&'a str> {
-    path.strip_prefix(ADMIN_PACKAGE).filter(|method| log.is_enabled() && !is_unrecorded(method))
+    admin_method(path).filter(|method| log.is_enabled() && !is_unrecorded(method))
 }
 
 /// Waits until the log admits a request, if it is recorded. The result must be held until `run_recorded` has ended.
@@ -112,8 +111,7 @@ pub(super) async fn run_recorded(log: &AuditLog, mut caller: Caller, mut request
 
     caller.results = ResourceResults::default();
     let actor = Actor::client(&caller.principal, caller.address.ip(), Port::Admin);
-    let is_read = matches!(&*method, "Records/Consume" | "Metadata/Backup" | "DebugFiles/Read");
-    let category = if is_read { Category::Read } else { Category::Change };
+    let category = if reads_data(&method) { Category::Read } else { Category::Change };
     let mut call = Call {
         events: RequestEvents::new(log, actor, category, &method),
         method,
@@ -202,14 +200,8 @@ impl Call {
 
 /// Returns whether a method, such as `Topics/List`, is known to need no record.
 pub(super) fn is_unrecorded(method: &str) -> bool {
-    let (service, name) = method.split_once('/').unwrap_or_default();
-    let only_describes = service == "Explain"
-        || name.starts_with("List")
-        || name.starts_with("Describe")
-        || name == "PlanReplication"
-        || ["Status", "CanStop", "Measure", "Plan", "Check", "Missing", "Watch", "Log", "Diff", "At"].contains(&name);
     // These are the admin port's forms of ordinary produce and commit requests.
-    only_describes || ["Records/Produce", "Records/Commit"].contains(&method)
+    only_describes(method) || ["Records/Produce", "Records/Commit"].contains(&method)
 }
 
 /// Records the resources of an encoded request. Returns `None` if the request is malformed.
