@@ -163,11 +163,17 @@ impl Configs {
         self.value(&ConfigScope::Cluster, TRANSACTION_MIN_VERSION)?.trim().parse().ok()
     }
 
+    /// Returns the value of a server key that is set for the node, or else for the cluster. It takes precedence over
+    /// the node's startup configuration.
+    pub(crate) fn node_value<T: FromStr>(&self, node: NodeId, key: &str) -> Option<T> {
+        let own = self.value(&ConfigScope::Node(node), key);
+        let value = own.or_else(|| self.value(&ConfigScope::Cluster, key))?;
+        value.trim().to_ascii_lowercase().parse().ok()
+    }
+
     /// Returns the node's leader or follower throttle in bytes per second, or `None` if it is unlimited.
     pub(crate) fn throttle_rate(&self, node: NodeId, key: &str) -> Option<u64> {
-        let own = self.value(&ConfigScope::Node(node), key);
-        let rate = own.or_else(|| self.value(&ConfigScope::Cluster, key))?.trim().parse().ok();
-        rate.filter(|rate| *rate < i64::MAX as u64)
+        self.node_value::<u64>(node, key).filter(|rate| *rate < i64::MAX as u64)
     }
 
     /// Returns the topic's value for a setting, falling back to the cluster's value.

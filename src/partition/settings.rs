@@ -7,7 +7,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, TopicId};
 use crate::base::time::to_millis;
 use crate::config::key::{Key, Value};
-use crate::config::{Origin, ResolvedConfig, TopicKeyName, key, table};
+use crate::config::{KeyName, Origin, ResolvedConfig, TopicKeyName, key, table};
 use crate::log::{CleanerConfig, LogOptions, Retention};
 use crate::metadata::Image;
 use crate::metadata::configs::{ConfigScope, TIERED_SEGMENT_BYTES, remove_compaction};
@@ -108,7 +108,7 @@ impl TopicSettings {
             compression: lookup.compression(),
             validates_compressed: lookup.boolean(key!("compression.validation.enable")),
             schema_fields: lookup.schema_fields(),
-            producer_idle_ms: node.number(key!("producer.id.expiration.ms")).unsigned_abs(),
+            producer_idle_ms: lookup.server_number(key!("producer.id.expiration.ms")).unsigned_abs(),
             resumed_epoch: image.topics().get(topic).and_then(|topic| topic.foreign_epochs.resumed_epoch()),
             tiering: lookup.tiering(),
         }
@@ -160,6 +160,11 @@ impl TopicConfigLookup<'_> {
             Value::Integer(number) => number,
             other => unreachable!("expected config {name} to be a number, got {other:?}"),
         }
+    }
+
+    /// Returns the current value of a dynamic server key that topics cannot override.
+    fn server_number(&self, name: KeyName<i64>) -> i64 {
+        self.image.configs().node_value(self.me, name.name()).unwrap_or_else(|| self.node.number(name))
     }
 
     fn boolean(&self, name: TopicKeyName<bool>) -> bool {
@@ -388,6 +393,17 @@ mod tests {
 
         let plain = resolve("log.cleanup.policy=compact,delete", &own[1..]);
         assert_eq!((plain.keys_required, plain.log.segment_ms), (true, 5));
+    }
+
+    #[test]
+    fn producer_expiration_follows_the_dynamic_configuration() {
+        let (node, _) = config::load(None, [], &[]);
+        let mut image = Image::default();
+        let topic = TopicId(Uuid([7; 16]));
+        image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: "films".to_owned() });
+        let (scope, key) = (ConfigScope::Cluster, "producer.id.expiration.ms".into());
+        image.apply(MetadataIndex(1), &MetadataRecord::ConfigSet { scope, key, value: "5000".into() });
+        assert_eq!(TopicSettings::resolve(topic, &image, NodeId(1), &node).producer_idle_ms, 5_000);
     }
 
     #[test]

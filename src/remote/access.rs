@@ -21,7 +21,6 @@ use crate::base::object_store::ObjectStore;
 use crate::base::sync::Mutex;
 use crate::config::{KeyName, ResolvedConfig, key};
 use crate::metadata::Image;
-use crate::metadata::configs::ConfigScope;
 use crate::metadata::remote::{Checksum, RemoteLog, RemoteStore, UploadId};
 
 /// How many segment lists are read at once. A failover makes a broker need those of many partitions.
@@ -58,7 +57,7 @@ impl RemoteAccess {
         let limiter = |name: KeyName<i64>| {
             let images = images.clone();
             let at_start = settings.number(name).unsigned_abs();
-            RateLimiter::new(move || dynamic_rate(&images.borrow(), node, name.name()).unwrap_or(at_start))
+            RateLimiter::new(move || images.borrow().configs().node_value(node, name.name()).unwrap_or(at_start))
         };
         let copy_rate = limiter(key!("remote.log.manager.copy.max.bytes.per.second"));
         let fetch_rate = limiter(key!("remote.log.manager.fetch.max.bytes.per.second"));
@@ -204,12 +203,6 @@ impl RemoteAccess {
         });
         Ok(load)
     }
-}
-
-/// Returns the rate that has been set for this node or for the whole cluster while it was running.
-fn dynamic_rate(image: &Image, node: NodeId, name: &str) -> Option<u64> {
-    let own = image.configs().value(&ConfigScope::Node(node), name);
-    own.or_else(|| image.configs().value(&ConfigScope::Cluster, name))?.trim().parse().ok()
 }
 
 fn empty_list(log: &RemoteLog) -> Arc<SegmentList> {

@@ -47,7 +47,6 @@ use crate::coordinator::transaction::{LongTransaction, TxnCoordinatorShard};
 use crate::grpc::controller::GroupsReport;
 use crate::grpc::peer::{BacklogQuery, BacklogsReply};
 use crate::metadata::Image;
-use crate::metadata::configs::ConfigScope;
 use disk_use::DiskUse;
 use fair_shares::truncate_fairly;
 use hanging::HangingTransactions;
@@ -152,8 +151,7 @@ async fn run(broker: Broker, worker: Arc<dyn Worker>, progress: Arc<watch::Sende
 }
 
 fn read_setting(broker: &Broker, image: &Image, name: &str, at_startup: i64) -> u64 {
-    let scopes = [ConfigScope::Node(broker.node()), ConfigScope::Cluster];
-    let dynamic = scopes.iter().find_map(|scope| image.configs().value(scope, name)?.trim().parse::<i64>().ok());
+    let dynamic = image.configs().node_value::<i64>(broker.node(), name);
     dynamic.unwrap_or(at_startup).max(0) as u64
 }
 

@@ -1,12 +1,13 @@
 //! Defines the state machine trait for all coordinators, and implements it for groups.
 
+use std::borrow::Cow;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::group_events::{GroupEventLog, log_event};
 use super::{CONSUMER_OFFSETS, InternalTopic, log_rejections};
-use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId};
+use crate::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, ProducerId, TopicId};
 use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
@@ -127,6 +128,9 @@ impl ChangedTopics {
     }
 }
 
+const CONSUMER_ASSIGNMENT_INTERVAL: KeyName<i64> = key!("group.consumer.assignment.interval.ms");
+const STREAMS_ASSIGNMENT_INTERVAL: KeyName<i64> = key!("group.streams.assignment.interval.ms");
+
 /// The resources that all group coordinators of a broker share.
 pub struct GroupContext {
     settings: GroupSettings,
@@ -140,6 +144,18 @@ impl GroupContext {
     }
 }
 
+/// Returns the settings from the startup of `node`, with the values that have been changed at runtime.
+fn current_settings<'a>(at_startup: &'a GroupSettings, image: &Image, node: NodeId) -> Cow<'a, GroupSettings> {
+    let mut settings = Cow::Borrowed(at_startup);
+    if let Some(ms) = image.configs().node_value(node, CONSUMER_ASSIGNMENT_INTERVAL.name()) {
+        settings.to_mut().consumer.assignment_interval_ms = ms;
+    }
+    if let Some(ms) = image.configs().node_value(node, STREAMS_ASSIGNMENT_INTERVAL.name()) {
+        settings.to_mut().streams.assignment_interval_ms = ms;
+    }
+    settings
+}
+
 impl ShardStateMachine for GroupCoordinatorShard {
     const TOPIC: &'static InternalTopic = &CONSUMER_OFFSETS;
     type Context = GroupContext;
@@ -148,12 +164,13 @@ impl ShardStateMachine for GroupCoordinatorShard {
     type ReplayError = DecodeError;
 
     fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
+        let settings = current_settings(&step.context.settings, step.image, step.broker.me);
         let mut events = Vec::new();
         let mut env = Env {
             now: step.moment.now,
             wall: step.moment.wall,
             image: step.image,
-            settings: &step.context.settings,
+            settings: &settings,
             totals: &step.context.totals,
             owner: Owner::CLUSTER,
             log: step.log,
@@ -233,7 +250,7 @@ pub(in crate::broker) fn group_settings(node: &ResolvedConfig) -> GroupSettings 
         consumer: ConsumerSettings {
             session_timeout_ms: number(key!("group.consumer.session.timeout.ms")).unsigned_abs(),
             heartbeat_interval_ms: explicit_value(node, key!("group.consumer.heartbeat.interval.ms")),
-            assignment_interval_ms: number(key!("group.consumer.assignment.interval.ms")).unsigned_abs(),
+            assignment_interval_ms: number(CONSUMER_ASSIGNMENT_INTERVAL).unsigned_abs(),
             max_size: count(key!("group.consumer.max.size")),
             assignors: node.list(key!("group.consumer.assignors")).to_vec(),
             migration: parse_migration(node.text(key!("group.consumer.migration.policy"))),
@@ -247,7 +264,7 @@ pub(in crate::broker) fn group_settings(node: &ResolvedConfig) -> GroupSettings 
         streams: StreamsSettings {
             session_timeout_ms: number(key!("group.streams.session.timeout.ms")).unsigned_abs(),
             heartbeat_interval_ms: explicit_value(node, key!("group.streams.heartbeat.interval.ms")),
-            assignment_interval_ms: number(key!("group.streams.assignment.interval.ms")).unsigned_abs(),
+            assignment_interval_ms: number(STREAMS_ASSIGNMENT_INTERVAL).unsigned_abs(),
             initial_rebalance_delay_ms: number(key!("group.streams.initial.rebalance.delay.ms")).unsigned_abs(),
             max_size: count(key!("group.streams.max.size")),
             standby_replicas: count(key!("group.streams.num.standby.replicas")),
@@ -272,6 +289,24 @@ fn parse_migration(policy: &str) -> MigrationPolicy {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::ids::MetadataIndex;
+    use crate::metadata::MetadataRecord;
+    use crate::metadata::configs::ConfigScope;
+
+    #[test]
+    fn assignment_intervals_follow_the_dynamic_configuration() {
+        let at_startup = group_settings(&ResolvedConfig::default());
+        let mut image = Image::default();
+        for (key, value, expected) in
+            [(CONSUMER_ASSIGNMENT_INTERVAL, "5", [5, 1_000]), (STREAMS_ASSIGNMENT_INTERVAL, "7", [5, 7])]
+        {
+            let scope = ConfigScope::Cluster;
+            let record = MetadataRecord::ConfigSet { scope, key: key.name().into(), value: value.into() };
+            image.apply(MetadataIndex(1), &record);
+            let current = current_settings(&at_startup, &image, NodeId(1));
+            assert_eq!([current.consumer.assignment_interval_ms, current.streams.assignment_interval_ms], expected);
+        }
+    }
 
     #[test]
     fn default_initial_rebalance_delay_is_the_reported_one() {

@@ -103,11 +103,11 @@ async fn take_turn(
     turn: Turn,
     job: Job,
 ) -> (Turn, Duration, AfterStep) {
-    let settings = broker.settings();
     let disks = broker.storage().log_dirs.dirs().len();
-    let key_bytes = usize::try_from(settings.number(key!("log.cleaner.dedupe.buffer.size"))).unwrap_or(usize::MAX);
+    let key_bytes =
+        usize::try_from(broker.current_number(key!("log.cleaner.dedupe.buffer.size"))).unwrap_or(usize::MAX);
     let key_bytes = turn.key_bytes(key_bytes / disks);
-    let bytes_per_second = (settings.double(key!("log.cleaner.io.max.bytes.per.second")) / disks as f64).max(1.0);
+    let bytes_per_second = (broker.current_double(key!("log.cleaner.io.max.bytes.per.second")) / disks as f64).max(1.0);
 
     let started_at = Instant::now();
     let after = match job {

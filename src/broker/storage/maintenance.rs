@@ -30,8 +30,6 @@ const MAINTENANCE_PAUSE: Duration = Duration::from_millis(100);
 /// The schedule of partition checks and delayed file deletions.
 pub(crate) struct LogMaintenance {
     disk: DiskIndex,
-    /// The values of `log.retention.check.interval.ms` and `log.cleaner.backoff.ms`.
-    intervals: [Duration; 2],
     worker: Arc<dyn Worker>,
     by_time: BTreeMap<(Instant, PartitionKey), Weak<Partition>>,
     by_key: BTreeMap<PartitionKey, Instant>,
@@ -56,10 +54,8 @@ pub(crate) struct MaintenanceOutcome {
 
 impl LogMaintenance {
     pub(crate) fn new(broker: &Broker, disk: DiskIndex) -> Self {
-        let interval = |name| Duration::from_millis(broker.settings().number(name).unsigned_abs());
         Self {
             disk,
-            intervals: [key!("log.retention.check.interval.ms"), key!("log.cleaner.backoff.ms")].map(interval),
             worker: broker
                 .world()
                 .executor
@@ -92,12 +88,11 @@ impl LogMaintenance {
         let later = self.obsolete.split_off(&(now, u64::MAX));
         let removable: Vec<DeletedFiles> = std::mem::replace(&mut self.obsolete, later).into_values().collect();
         let disk = self.disk;
-        let intervals = self.intervals;
         let worker = Arc::clone(&self.worker);
         async move {
             let job = move || {
                 removable.into_iter().for_each(remove);
-                run_round(&broker, disk, due, intervals)
+                run_round(&broker, disk, due)
             };
             worker.call(job).await
         }
@@ -165,12 +160,7 @@ fn remove(obsolete: DeletedFiles) {
     }
 }
 
-fn run_round(
-    broker: &Broker,
-    disk: DiskIndex,
-    mut due: Vec<Arc<Partition>>,
-    [check, backoff]: [Duration; 2],
-) -> MaintenanceOutcome {
+fn run_round(broker: &Broker, disk: DiskIndex, mut due: Vec<Arc<Partition>>) -> MaintenanceOutcome {
     let log_dirs = &broker.storage().log_dirs;
     due.retain(|partition| broker.has_partition(partition));
     for moved in due.extract_if(.., |partition| log_dirs.disk_of(partition) != disk) {
@@ -186,6 +176,8 @@ fn run_round(
     let obsolete = expiring.into_iter().filter_map(|(partition, start)| delete_segments(partition, start)).collect();
     let compacts = broker.settings().boolean(key!("log.cleaner.enable"));
     let unflushed = due.iter().filter(|partition| partition.is_idle_and_unflushed()).cloned().collect();
+    let check = Duration::from_millis(broker.settings().number(key!("log.retention.check.interval.ms")).unsigned_abs());
+    let backoff = Duration::from_millis(broker.current_number(key!("log.cleaner.backoff.ms")).unsigned_abs());
     let finish = |partition: &Arc<Partition>| {
         let delays = [recheck_damage(broker, partition), partition.finish_maintenance(check, backoff)];
         (Arc::clone(partition), delays.into_iter().flatten().min())

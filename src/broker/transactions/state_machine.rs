@@ -14,10 +14,12 @@ use crate::broker::controller_client::producer_ids::ProducerIds;
 use crate::broker::coordinators::{
     ChangedTopics, InternalTopic, ShardStateMachine, StepContext, TRANSACTION_STATE, log_rejections,
 };
-use crate::config::{ResolvedConfig, key};
+use crate::config::{KeyName, ResolvedConfig, key};
 use crate::coordinator::totals::Totals;
 use crate::coordinator::transaction::{Env, MarkerRequest, TransactionSettings, TxnCoordinatorShard, TxnResponse};
 use crate::kafka_wire::DecodeError;
+
+const PRODUCER_EXPIRATION: KeyName<i64> = key!("producer.id.expiration.ms");
 
 /// The resources that all transaction coordinators of a broker share.
 pub struct TransactionContext {
@@ -39,6 +41,11 @@ impl ShardStateMachine for TxnCoordinatorShard {
     type ReplayError = DecodeError;
 
     fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
+        let mut settings = step.context.settings.clone();
+        if let Some(ms) = step.image.configs().node_value(step.broker.me, PRODUCER_EXPIRATION.name()) {
+            settings.producer_expiration_ms = ms;
+        }
+
         let mut markers = Vec::new();
         let mut events = Vec::new();
         let next_producer_id = step.image.cluster().next_producer_id;
@@ -46,7 +53,7 @@ impl ShardStateMachine for TxnCoordinatorShard {
             now: step.moment.now,
             wall: step.moment.wall,
             image: step.image,
-            settings: &step.context.settings,
+            settings: &settings,
             totals: &step.context.totals,
             owner: Owner::CLUSTER,
             log: step.log,
@@ -101,7 +108,7 @@ pub(crate) fn transaction_settings(node: &ResolvedConfig) -> TransactionSettings
     TransactionSettings {
         max_timeout_ms: i32::try_from(node.number(key!("transaction.max.timeout.ms"))).unwrap_or(i32::MAX),
         id_expiration_ms: node.number(key!("transactional.id.expiration.ms")),
-        producer_expiration_ms: node.number(key!("producer.id.expiration.ms")),
+        producer_expiration_ms: node.number(PRODUCER_EXPIRATION),
         id_expiration_check_ms: node
             .number(key!("transaction.remove.expired.transaction.cleanup.interval.ms"))
             .unsigned_abs(),

@@ -35,8 +35,8 @@ fn unknown_key(kind: &str, name: &str, keys: &'static [Key]) -> String {
     format!("Unknown {kind} config name: {name}{}", suggestion.unwrap_or_default())
 }
 
-/// Checks the settings of a tiered topic or of a group together. A group's values must be within the server's bounds,
-/// and each session timeout must exceed its heartbeat interval.
+/// Checks the settings of a tiered topic or of a group together. A group's values, and the defaults for them, must be
+/// within the server's bounds, and each session timeout must exceed its heartbeat interval.
 pub(crate) fn validate_together(
     node: &ResolvedConfig,
     scope: &ConfigScope,
@@ -44,25 +44,12 @@ pub(crate) fn validate_together(
 ) -> Result<(), HintedError> {
     match scope {
         ConfigScope::Topic(_) => return validate_tiering(node, set),
-        ConfigScope::Cluster | ConfigScope::Node(_) => return Ok(()),
+        ConfigScope::Cluster | ConfigScope::Node(_) => return validate_group_defaults(node, set),
         ConfigScope::Group(_) => {}
     }
     let keys = set.iter().filter_map(|(name, text)| Some((table::group_key(name)?, text)));
     for (key, text) in keys {
-        let Ok(Value::Integer(number)) = key.parse(text) else { continue };
-        let [min, max] = node.bounds(key);
-        if let Some((min, bound)) = min.filter(|(_, bound)| number < *bound) {
-            return Err(HintedError::new(format!(
-                "{} must be greater than or equal to {min}, which is {bound}",
-                key.name
-            )));
-        }
-        if let Some((max, bound)) = max.filter(|(_, bound)| number > *bound) {
-            return Err(HintedError::new(format!(
-                "{} must be less than or equal to {max}, which is {bound}",
-                key.name
-            )));
-        }
+        check_bounds(node, key, key.name, text)?;
     }
     ["consumer", "share", "streams"].iter().try_for_each(|kind| {
         let names = [format!("{kind}.session.timeout.ms"), format!("{kind}.heartbeat.interval.ms")];
@@ -80,6 +67,31 @@ pub(crate) fn validate_together(
             _ => Ok(()),
         }
     })
+}
+
+/// Checks the server keys in `set` that give groups their defaults.
+fn validate_group_defaults(node: &ResolvedConfig, set: &ConfigValues<'_>) -> Result<(), HintedError> {
+    for key in table::group() {
+        for synonym in key.synonyms {
+            if let Some(text) = set.get(synonym.name) {
+                check_bounds(node, key, synonym.name, text)?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that `text`, which is the value of the setting `name`, is within the server's bounds for the group key `key`.
+fn check_bounds(node: &ResolvedConfig, key: &Key, name: &str, text: &str) -> Result<(), HintedError> {
+    let Ok(Value::Integer(number)) = key.parse(text) else { return Ok(()) };
+    let [min, max] = node.bounds(key);
+    if let Some((min, bound)) = min.filter(|(_, bound)| number < *bound) {
+        return Err(HintedError::new(format!("{name} must be greater than or equal to {min}, which is {bound}")));
+    }
+    if let Some((max, bound)) = max.filter(|(_, bound)| number > *bound) {
+        return Err(HintedError::new(format!("{name} must be less than or equal to {max}, which is {bound}")));
+    }
+    Ok(())
 }
 
 /// Applies Kafka's rules for a topic with `remote.storage.enable=true`, with Kafka's messages.
@@ -207,6 +219,15 @@ mod tests {
             let error = error_for(node_setting, own);
             assert_eq!(error.is_some(), expected.is_some(), "{own}: {error:?}");
             assert!(error.unwrap_or_default().contains(expected.unwrap_or_default()), "{own}");
+        }
+    }
+
+    #[test]
+    fn a_default_for_groups_must_be_within_the_server_bounds() {
+        let (settings, _) = load(None, [], &[]);
+        for (value, is_valid) in [("15000", true), ("15001", false)] {
+            let set: ConfigValues<'_> = [("group.streams.assignment.interval.ms", value)].into_iter().collect();
+            assert_eq!(validate_together(&settings, &ConfigScope::Cluster, &set).is_ok(), is_valid, "{value}");
         }
     }
 
