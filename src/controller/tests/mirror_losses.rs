@@ -188,11 +188,16 @@ fn a_loss_of_copied_offsets_marks_the_mirror_until_its_copies_are_promoted() {
 }
 
 #[test]
-fn a_filter_that_may_select_more_topics_marks_the_mirror() {
-    let select = |site: &mut Site, [include, exclude]: [&str; 2]| {
+fn a_filter_that_may_select_more_topics_or_groups_marks_the_mirror() {
+    let select = |site: &mut Site, is_for_groups: bool, [include, exclude]: [&str; 2]| {
         let split = |patterns: &str| patterns.split_whitespace().map(str::to_owned).collect::<Vec<String>>();
-        let topics = NameFilter { include: split(include), exclude: split(exclude) };
-        site.repeat(&site.alter(MirrorSpec { topics, ..spec() }));
+        let filter = NameFilter { include: split(include), exclude: split(exclude) };
+        let altered = if is_for_groups {
+            MirrorSpec { groups: filter, ..spec() }
+        } else {
+            MirrorSpec { topics: filter, ..spec() }
+        };
+        site.repeat(&site.alter(altered));
     };
 
     // Each row has the included and the excluded patterns, before and after the change.
@@ -202,12 +207,17 @@ fn a_filter_that_may_select_more_topics_marks_the_mirror() {
         (["", "a b"], ["", "a"], true),
         (["a b", ""], ["b", "c"], false),
         (["", "a"], ["b", "a"], false),
+        (["", "a"], ["", ".*"], false),
+        (["", ".*"], ["", "a"], true),
     ] {
-        let mut site = Site::new();
-        select(&mut site, old);
-        site.repeat(&clear(&site));
-        select(&mut site, new);
-        assert_eq!(site.run(&site.force(&[site.orders], true)).is_err(), is_wider, "{old:?} to {new:?}");
+        for is_for_groups in [false, true] {
+            let mut site = Site::new();
+            select(&mut site, is_for_groups, old);
+            site.repeat(&clear(&site));
+            select(&mut site, is_for_groups, new);
+            let is_refused = site.run(&site.force(&[site.orders], true)).is_err();
+            assert_eq!(is_refused, is_wider, "{old:?} to {new:?}, for groups: {is_for_groups}");
+        }
     }
 }
 

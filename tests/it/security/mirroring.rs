@@ -16,8 +16,14 @@ const REFUSED: i32 = 5;
 /// The remedy for a source that may hide groups.
 const GROUP_LIST_REMEDY: &str = "Describe on the cluster, or copy no groups";
 
+/// The report of the topic that the source hides.
+const HIDDEN_TOPIC: &str = "topic payroll is not copied: the source hides it";
+
+/// The warning for a user who cannot list the source's replicas.
+const HIDDEN_TOPICS_WARNING: &str = "hidden topics cannot be ruled out";
+
 /// Creates a topic, a group and a user with only the permissions that docs/mirroring.md lists. The user's settings are
-/// in `mirror.properties`.
+/// in `mirror.properties`. A second topic, `payroll`, is hidden from that user.
 fn prepare_source(source: &Cluster) {
     let script = format!(
         "echo {PASSWORD} | dohle user create mirror --password-stdin --client-properties mirror.properties
@@ -25,6 +31,8 @@ fn prepare_source(source: &Cluster) {
          dohle acl grant mirror --operation describe --group '*' --transactional-id '*'
          dohle acl grant mirror --operation describe --cluster
          dohle acl grant alice --operation read --topic orders
+         dohle acl deny mirror --operation all --topic payroll
+         dohle topic create payroll
          dohle topic create orders
          echo paid | dohle topic produce orders
          dohle group reset billing --topic orders --to-latest --execute --yes"
@@ -113,7 +121,8 @@ fn check_creation_needs_all_groups(source: &Cluster, target: &Cluster, login: &s
     let dry_run = || shell(target, 1, &format!("{create} --dry-run"));
     let is_refused = |outcome: &Outcome| outcome.err.contains(GROUP_LIST_REMEDY);
     poll_until("the user is refused", dry_run, is_refused).assert_fails(REFUSED, GROUP_LIST_REMEDY);
-    shell(target, 1, &format!("{create} --exclude-groups '.*' --dry-run")).ok();
+    let without_groups = shell(target, 1, &format!("{create} --exclude-groups '.*' --dry-run"));
+    assert!(without_groups.code == Some(0) && without_groups.err.contains(HIDDEN_TOPICS_WARNING), "{without_groups:?}");
     shell(source, 1, "dohle acl grant mirror --operation describe --cluster").ok();
 }
 
@@ -136,6 +145,21 @@ fn check_promotion_needs_all_groups(source: &Cluster, target: &Cluster) {
     shell(source, 1, "dohle acl grant mirror --operation describe --cluster").ok();
     run("mirror alter primary --acls").ok();
     run(&format!("mirror status primary --wait --timeout {}", TIMEOUT.as_secs())).ok();
+}
+
+/// Checks that a hidden topic prevents a planned promotion only while the mirror selects it.
+fn check_promotion_needs_all_topics(source: &Cluster, target: &Cluster) {
+    let run = |command: &str| shell(target, 1, &format!("dohle {command}"));
+    let promote = || run("mirror promote primary --dry-run");
+    let is_decided = |outcome: &Outcome| outcome.code == Some(0) || outcome.err.contains(HIDDEN_TOPIC);
+    poll_until("the promotion is checked", promote, is_decided).assert_fails(REFUSED, HIDDEN_TOPIC);
+
+    run("mirror alter primary --exclude-topics payroll --exclude-groups '.*' --no-acls").ok();
+    let outcome = poll_until("the promotion is checked without the topic", promote, is_decided);
+    assert!(outcome.code == Some(0) && !outcome.err.contains(HIDDEN_TOPICS_WARNING), "{outcome:?}");
+
+    shell(source, 1, "dohle acl revoke mirror --operation describe --cluster --yes").ok();
+    poll_until("the promotion warns", promote, |outcome| outcome.err.contains(HIDDEN_TOPICS_WARNING)).ok();
 }
 
 #[test]
@@ -167,7 +191,8 @@ fn a_mirror_copies_the_acls_of_a_locked_source_and_never_reveals_its_password() 
     as_carol(&format!("{create} {login}")).assert_fails(1, "User:carol is not a super user");
 
     check_creation_needs_all_groups(&source, &target, &login);
-    sh(&format!("{create} {login} --dry-run")).ok();
+    let dry_run = || sh(&format!("{create} {login} --dry-run"));
+    poll_until("the dry run reports the hidden topic", dry_run, |outcome| outcome.err.contains(HIDDEN_TOPIC)).ok();
     sh(&format!("{create} {login}")).ok();
     sh(&format!("dohle mirror status primary --wait --timeout {}", TIMEOUT.as_secs())).ok();
     assert_eq!(sh("dohle topic consume orders").ok(), "paid\n");
@@ -190,6 +215,7 @@ fn a_mirror_copies_the_acls_of_a_locked_source_and_never_reveals_its_password() 
     check_new_topic_waits_for_acls(&source, &target);
     check_deleted_copy_is_missed(&target);
     check_promotion_needs_all_groups(&source, &target);
+    check_promotion_needs_all_topics(&source, &target);
 
     // A failed login is the most likely occasion to quote the credentials.
     shell(&source, 1, "dohle user set-password mirror").ok();
