@@ -15,7 +15,8 @@
 //!
 //! The same goes for the topics that store the copied offsets. A group that has lost its offset may start at the end of
 //! its input. Only a checkpoint that has stored the offsets of every selected group clears the mark. A group may
-//! also never have got its offsets. Only the mirror's coordinator knows that, so it requests the mark.
+//! also never have got its offsets. A wider filter of groups therefore marks the mirror. Only the mirror's coordinator
+//! knows the other causes, so it requests the mark for them.
 //!
 //! The output is also missing if the earlier checkpoints have left its topic out. A filter, a local topic of the same
 //! name, or the source's ACLs can cause that. Nothing at the source proves that a topic is new, so every topic that
@@ -101,11 +102,13 @@ fn find_damaged(before: &Image, record: &MetadataRecord) -> Option<TopicId> {
     }
 }
 
-/// Returns the mirror whose filter may select more topics after `record`.
+/// Returns the mirror whose filters may select more topics or groups after `record`.
 fn find_widened(before: &Image, record: &MetadataRecord) -> Option<MirrorId> {
     let MetadataRecord::Mirror(MirrorRecord::Set(mirror)) = record else { return None };
     let old = before.mirrors().get(mirror.id)?;
-    (!mirror.is_promoted && mirror.spec.topics.may_select_more_than(&old.spec.topics)).then_some(mirror.id)
+    let adds_topics = mirror.spec.topics.may_select_more_than(&old.spec.topics);
+    let adds_groups = mirror.spec.groups.may_select_more_than(&old.spec.groups);
+    (!mirror.is_promoted && (adds_topics || adds_groups)).then_some(mirror.id)
 }
 
 /// Returns the mirror that starts to copy a topic with `record`.

@@ -187,7 +187,8 @@ impl NameFilter {
         // An empty list of inclusions includes every name.
         let has_fewer_inclusions = !self.include.is_empty() && is_subset(&self.include, &other.include);
         let includes_no_more = other.include.is_empty() || has_fewer_inclusions;
-        !(includes_no_more && is_subset(&other.exclude, &self.exclude))
+        let selects_no_more = includes_no_more && is_subset(&other.exclude, &self.exclude);
+        !selects_no_more && !self.excludes_everything()
     }
 }
 

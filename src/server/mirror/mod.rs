@@ -39,7 +39,7 @@
 //!
 //!   A metadata entry *marks* the mirror with its index if it may make this cluster lose committed records of a copy,
 //!   other than a prefix. That includes every election of a log that is not provably intact, also in the internal
-//!   topics that store the copied offsets. So does an entry that widens the topic filter, or that starts to copy a
+//!   topics that store the copied offsets. So does an entry that widens either filter, or that starts to copy a
 //!   topic in a mirror which already had others, because earlier checkpoints may have left that topic out. A recovery
 //!   of the metadata marks every mirror that is not promoted. The coordinator clears the mark by that index, once a
 //!   checkpoint that it began to read with the mark in its image has stored the offsets of every selected group.
