@@ -108,6 +108,9 @@ async fn survey_source(world: &World, image: &Image, spec: &MirrorSpec) -> Resul
 
     let mut not_copied = catalog.omitted.list();
     not_copied.extend(catalog.unreadable.iter().map(|(name, reason)| NotCopied::topic(name, reason)));
+    if !spec.groups.excludes_everything() && !connection.supports(ApiKey::DescribeCluster, 0) {
+        not_copied.push(NotCopied::serious("any hidden group", group_list::UNVERIFIABLE));
+    }
     let acl_count = survey_acls(read_acls(&connection).await, spec.copies_acls, &mut not_copied);
     not_copied.extend(survey_users_and_quotas(&connection).await);
     not_copied.extend(survey_transactions(&source, &brokers).await);

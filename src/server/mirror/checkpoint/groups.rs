@@ -180,12 +180,25 @@ impl<'a> GroupReader<'a> {
         if !query.needs_complete_list {
             return Ok(());
         }
-        let requests = brokers.for_each(&group_list::build_request());
-        let mut receive = |_: NodeId, response: DescribeClusterResponse| self.add_permission(&response);
+        let mut requests = Vec::new();
+        for (node, request) in brokers.for_each(&group_list::build_request()) {
+            if brokers.connection(node)?.supports(ApiKey::DescribeCluster, 0) {
+                requests.push((node, request));
+            } else {
+                self.add_permission(None)?;
+            }
+        }
+        let mut receive = |_: NodeId, response: DescribeClusterResponse| self.add_permission(Some(&response));
         brokers.send_all(requests, i16::MAX, &mut receive).await
     }
 
-    pub(super) fn add_permission(&mut self, response: &DescribeClusterResponse) -> Result<(), HintedError> {
+    /// Takes a broker's response, or `None` for a broker that lacks DescribeCluster. Failing the reading for such a
+    /// broker would leave every group without offsets, and would set no mark.
+    pub(super) fn add_permission(&mut self, response: Option<&DescribeClusterResponse>) -> Result<(), HintedError> {
+        let Some(response) = response else {
+            self.groups.unreadable.insert(Text::from_static(UNLISTED), group_list::UNVERIFIABLE);
+            return Ok(());
+        };
         check_code("its cluster", response.error_code)?;
         if !group_list::is_complete(response) {
             self.groups.unreadable.insert(Text::from_static(UNLISTED), INCOMPLETE);

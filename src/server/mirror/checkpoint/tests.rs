@@ -369,7 +369,7 @@ fn a_list_of_groups_is_complete_only_if_every_response_allows_describing_the_clu
         let mut reader = GroupReader::new(&topics);
         for cluster_authorized_operations in reported {
             let response = DescribeClusterResponse { cluster_authorized_operations, ..Default::default() };
-            reader.add_permission(&response).unwrap();
+            reader.add_permission(Some(&response)).unwrap();
         }
         let mut it = Fixture::new();
         it.second.groups.unreadable = reader.finish().unwrap().unreadable;
@@ -382,6 +382,14 @@ fn a_list_of_groups_is_complete_only_if_every_response_allows_describing_the_clu
         }
         assert_eq!(rules::needs_mark(&it.second.groups, &it.outcomes), !is_complete, "{reported:?}");
     }
+}
+
+#[test]
+fn a_source_without_describe_cluster_sets_a_mark_and_does_not_fail_the_reading() {
+    let topics = BTreeSet::new();
+    let mut reader = GroupReader::new(&topics);
+    reader.add_permission(None).unwrap();
+    assert!(rules::needs_mark(&reader.finish().unwrap(), &Outcomes::new()), "its list of groups may be incomplete");
 }
 
 #[test]

@@ -7,6 +7,10 @@
 use crate::kafka_wire::messages::describe_cluster::{DescribeClusterRequest, DescribeClusterResponse};
 use crate::metadata::acls::Operation;
 
+/// The reason for the groups of a source that lacks the request, as some other implementations of Kafka's protocol do.
+pub(crate) const UNVERIFIABLE: &str = "the source lacks DescribeCluster, so it may hide groups; once the offsets that \
+    you need are copied, copy no groups with `--exclude-groups '.*'`";
+
 pub(crate) fn build_request() -> DescribeClusterRequest {
     DescribeClusterRequest { include_cluster_authorized_operations: true, ..Default::default() }
 }
