@@ -7,6 +7,7 @@
 pub(super) mod acls;
 pub(super) mod catalog;
 pub(super) mod group_list;
+pub(super) mod hidden_topics;
 mod names;
 pub(super) mod not_copied;
 mod settings;
@@ -108,6 +109,12 @@ async fn survey_source(world: &World, image: &Image, spec: &MirrorSpec) -> Resul
 
     let mut not_copied = catalog.omitted.list();
     not_copied.extend(catalog.unreadable.iter().map(|(name, reason)| NotCopied::topic(name, reason)));
+    let is_listed = |name: &str| catalog.topics.contains_key(name) || catalog.unreadable.contains_key(name);
+    let is_missing = |name: &str| !is_listed(name) && topic_matcher.matches(name);
+    match Box::pin(hidden_topics::search(&source, &is_missing)).await {
+        Ok(hidden) => not_copied.extend(hidden.denied.into_iter().chain(hidden.doubt)),
+        Err(error) => not_copied.push(hidden_topics::describe_doubt(&error.message)),
+    }
     if !spec.groups.excludes_everything() && !connection.supports(ApiKey::DescribeCluster, 0) {
         not_copied.push(NotCopied::serious("any hidden group", group_list::UNVERIFIABLE));
     }

@@ -31,6 +31,7 @@ use crate::server::mirror::checkpoint::Checkpoints;
 use crate::server::mirror::source::connect;
 use crate::server::mirror::survey::NameMatcher;
 use crate::server::mirror::survey::catalog::{list_brokers, read_cluster_id};
+use crate::server::mirror::survey::hidden_topics::{self, HiddenTopics};
 use crate::server::mirror::survey::not_copied::{NotCopied, make_printable};
 use crate::server::mirror::survey::sizes::{TopicSize, measure};
 
@@ -436,18 +437,47 @@ impl Rounds {
         let check = self.checkpoints.check_promotion(&self.broker, &source, &self.mirror, self.epoch, topics, deadline);
         let check = Box::pin(check).await;
         self.publish_checkpoint();
+
+        // This follows the wait for the records, during which the source can get a hidden topic.
+        let mut hidden = HiddenTopics::default();
+        if check.obstacles.is_empty() && topics.is_empty() {
+            hidden = Box::pin(self.find_hidden_topics(&source, deadline)).await?;
+        }
+        let describe = |item: &NotCopied| format!("{} is not copied: {}", item.name, item.reason);
+        let missing: Vec<String> = hidden.denied.iter().chain(&hidden.appeared).map(describe).collect();
+        if !missing.is_empty() {
+            return Ok(refuse(missing));
+        }
+
         if check.obstacles.is_empty() {
             Box::pin(self.settle_acls(&source, deadline)).await?;
         }
         let serious = self.acls.remarks.iter().chain(&self.outcome.remarks).filter(|item| item.is_serious);
-        let mut warnings: Vec<String> =
-            serious.map(|item| format!("{} is not copied: {}", item.name, item.reason)).collect();
+        let mut warnings: Vec<String> = hidden.doubt.iter().chain(serious).map(describe).collect();
         warnings.extend(check.warnings);
         let mut ends = Vec::new();
         for (topic, index, offset) in check.ends {
             ends.push(CheckedEnd { topic_id: encode_id(topic.0), partition: index.0, offset: offset.0 });
         }
         Ok(CheckPromotionReply { obstacles: check.obstacles, warnings, ends })
+    }
+
+    /// Searches the source for selected topics that the last comparison has not seen, and that were never promoted.
+    async fn find_hidden_topics(&self, source: &KafkaCluster, deadline: Instant) -> Result<HiddenTopics, HintedError> {
+        let matcher = NameMatcher::new(&self.mirror.spec.topics)?;
+        let image = self.broker.image();
+        let mirror = self.mirror.id;
+        let listed = &self.outcome.source_ids;
+        let is_missing = |name: &str| {
+            !listed.contains_key(name) && !image.mirrors().was_promoted(mirror, name) && matcher.matches(name)
+        };
+        loop {
+            let result = Box::pin(hidden_topics::search(source, &is_missing)).await;
+            if result.is_ok() || Instant::now() + CONFIRMATION_RETRY >= deadline {
+                return result.map_err(|error| error.with_context("failed to search the source for hidden topics"));
+            }
+            sleep(CONFIRMATION_RETRY).await;
+        }
     }
 
     fn find_source_names(&self, topics: &[TopicId]) -> Result<BTreeSet<String>, HintedError> {
