@@ -410,20 +410,20 @@ async fn update_mark(
 ) -> Result<(), SubmitError> {
     let mirror = round.mirror.id;
     let is_marked = image.mirrors().local_loss(mirror).is_some();
-    let (command, api, event) = if !is_marked && rules::needs_mark(&checkpoint.groups, outcomes) {
+    let (command, api, reason) = if !is_marked && rules::needs_mark(&checkpoint.groups, outcomes) {
         (Command::MarkMirror { mirror }, "MarkMirror", "may lack the offsets of a group")
     } else if rules::describe_unstored(&checkpoint.groups, outcomes).is_none()
         && let Some(index) = rules::find_repaired_loss(checkpoint, image, round.mirror)
     {
-        let event = "caught up, and stored the offsets of all its groups";
-        (Command::ClearMirrorLoss { mirror, index }, "ClearMirrorLoss", event)
+        let reason = "caught up, and stored the offsets of all its groups";
+        (Command::ClearMirrorLoss { mirror, index }, "ClearMirrorLoss", reason)
     } else {
         return Ok(());
     };
     let origin = RecordOrigin {
         principal: "broker".to_owned(),
         api: api.to_owned(),
-        reason: format!("mirror {} {event}", round.mirror.name),
+        reason: format!("mirror {} {reason}", round.mirror.name),
         ..RecordOrigin::default()
     };
     Box::pin(round.broker.submit(&command, &origin, COMMAND_TIMEOUT)).await.map(drop)
