@@ -32,7 +32,7 @@ use crate::base::ids::{
 use crate::base::ledger::Usage;
 use crate::base::limits::LEADER_TRANSFER_TIMEOUT;
 use crate::base::time::Millis;
-use crate::config::{KeyName, ResolvedConfig};
+use crate::config::{KeyName, ResolvedConfig, Scalar};
 use crate::controller::{Command, Reply};
 use crate::grpc::controller::{Member, QuorumState};
 use crate::metadata::nodes::Node;
@@ -102,25 +102,14 @@ impl Broker {
     }
 
     /// Returns the configuration that this node was started with. For a key that can change at runtime, use
-    /// `current_number` or its equivalent for the key's type.
+    /// `current_setting`.
     pub fn settings(&self) -> &ResolvedConfig {
         &self.0.settings
     }
 
     /// Returns the value that a dynamic key has now on this broker.
-    pub(crate) fn current_number(&self, key: KeyName<i64>) -> i64 {
-        let dynamic = self.image().configs().node_value(self.node(), key.name());
-        dynamic.unwrap_or_else(|| self.settings().number(key))
-    }
-
-    pub(crate) fn current_double(&self, key: KeyName<f64>) -> f64 {
-        let dynamic = self.image().configs().node_value(self.node(), key.name());
-        dynamic.unwrap_or_else(|| self.settings().double(key))
-    }
-
-    pub(crate) fn current_boolean(&self, key: KeyName<bool>) -> bool {
-        let dynamic = self.image().configs().node_value(self.node(), key.name());
-        dynamic.unwrap_or_else(|| self.settings().boolean(key))
+    pub(crate) fn current_setting<T: Scalar>(&self, key: KeyName<T>) -> T {
+        self.image().configs().current(self.node(), self.settings(), key)
     }
 
     pub fn world(&self) -> &World {

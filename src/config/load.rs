@@ -1,6 +1,7 @@
 //! Merges the config file, environment variables and flags, and records where each value came from.
 
 use std::collections::BTreeMap;
+use std::str::FromStr;
 use std::sync::Arc;
 
 use super::ignore_reasons::IgnoreReason;
@@ -273,6 +274,29 @@ impl Setting {
         if previous.1 != Origin::Default {
             self.overridden.insert(0, previous);
         }
+    }
+}
+
+/// The type of a key that has a single number or boolean. It lets generic code choose the getter.
+pub(crate) trait Scalar: FromStr {
+    fn read(config: &ResolvedConfig, name: KeyName<Self>) -> Self;
+}
+
+impl Scalar for bool {
+    fn read(config: &ResolvedConfig, name: KeyName<Self>) -> Self {
+        config.boolean(name)
+    }
+}
+
+impl Scalar for i64 {
+    fn read(config: &ResolvedConfig, name: KeyName<Self>) -> Self {
+        config.number(name)
+    }
+}
+
+impl Scalar for f64 {
+    fn read(config: &ResolvedConfig, name: KeyName<Self>) -> Self {
+        config.double(name)
     }
 }
 

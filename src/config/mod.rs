@@ -58,6 +58,7 @@ pub(crate) use group::OffsetReset;
 pub use key::{Key, Scope, Value, ValueType};
 pub(crate) use key_name::{GroupKeyName, TopicKeyName};
 pub use key_name::{KeyName, KeyType, key};
+pub(crate) use load::Scalar;
 pub use load::{ConfigFile, RawSetting, ResolvedConfig, Setting, load};
 pub(crate) use node_config::LOG_SUBDIR;
 pub(crate) use node_config::schema_registry_listen;

@@ -8,6 +8,7 @@ use super::bounded::BoundedText;
 use super::hash::{Digest, DigestKind};
 use super::limits::{MAX_CONFIG_NAME_BYTES, MAX_STRING_BYTES};
 use crate::base::ids::{NodeId, TopicId};
+use crate::config::{KeyName, ResolvedConfig, Scalar};
 use imbl::OrdMap;
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -169,6 +170,11 @@ impl Configs {
         let own = self.value(&ConfigScope::Node(node), key);
         let value = own.or_else(|| self.value(&ConfigScope::Cluster, key))?;
         value.trim().to_ascii_lowercase().parse().ok()
+    }
+
+    /// Returns the value that a dynamic server key has now on a node, which was started with `at_startup`.
+    pub(crate) fn current<T: Scalar>(&self, node: NodeId, at_startup: &ResolvedConfig, key: KeyName<T>) -> T {
+        self.node_value(node, key.name()).unwrap_or_else(|| T::read(at_startup, key))
     }
 
     /// Returns the node's leader or follower throttle in bytes per second, or `None` if it is unlimited.

@@ -7,7 +7,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, TopicId};
 use crate::base::time::to_millis;
 use crate::config::key::{Key, Value};
-use crate::config::{KeyName, Origin, ResolvedConfig, TopicKeyName, key, table};
+use crate::config::{Origin, ResolvedConfig, TopicKeyName, key, table};
 use crate::log::{CleanerConfig, LogOptions, Retention};
 use crate::metadata::Image;
 use crate::metadata::configs::{ConfigScope, TIERED_SEGMENT_BYTES, remove_compaction};
@@ -83,6 +83,7 @@ impl TopicSettings {
         let lookup = TopicConfigLookup { topic, image, me, node };
         let internal_segment_bytes = lookup.internal_segment_bytes();
         let segment_bytes = u32::try_from(lookup.segment_bytes()).unwrap_or(u32::MAX);
+        let producer_idle_ms = image.configs().current::<i64>(me, node, key!("producer.id.expiration.ms"));
         Self {
             log: LogOptions {
                 // The internal setting may only raise this limit, because rolls at this size are never postponed.
@@ -108,7 +109,7 @@ impl TopicSettings {
             compression: lookup.compression(),
             validates_compressed: lookup.boolean(key!("compression.validation.enable")),
             schema_fields: lookup.schema_fields(),
-            producer_idle_ms: lookup.server_number(key!("producer.id.expiration.ms")).unsigned_abs(),
+            producer_idle_ms: producer_idle_ms.unsigned_abs(),
             resumed_epoch: image.topics().get(topic).and_then(|topic| topic.foreign_epochs.resumed_epoch()),
             tiering: lookup.tiering(),
         }
@@ -160,11 +161,6 @@ impl TopicConfigLookup<'_> {
             Value::Integer(number) => number,
             other => unreachable!("expected config {name} to be a number, got {other:?}"),
         }
-    }
-
-    /// Returns the current value of a dynamic server key that topics cannot override.
-    fn server_number(&self, name: KeyName<i64>) -> i64 {
-        self.image.configs().node_value(self.me, name.name()).unwrap_or_else(|| self.node.number(name))
     }
 
     fn boolean(&self, name: TopicKeyName<bool>) -> bool {

@@ -46,7 +46,6 @@ use crate::coordinator::steps::Page;
 use crate::coordinator::transaction::{LongTransaction, TxnCoordinatorShard};
 use crate::grpc::controller::GroupsReport;
 use crate::grpc::peer::{BacklogQuery, BacklogsReply};
-use crate::metadata::Image;
 use disk_use::DiskUse;
 use fair_shares::truncate_fairly;
 use hanging::HangingTransactions;
@@ -123,9 +122,8 @@ impl LagMonitor {
 
 async fn run(broker: Broker, worker: Arc<dyn Worker>, progress: Arc<watch::Sender<Progress>>) {
     let image = broker.image();
-    let thresholds = read_thresholds(&broker, &image);
-    let at_startup = broker.settings().number(key!("dohle.findings.disk.min.free.percent"));
-    let min_free_percent = read_setting(&broker, &image, "dohle.findings.disk.min.free.percent", at_startup);
+    let thresholds = read_thresholds(&broker);
+    let min_free_percent = broker.current_setting::<i64>(key!("dohle.findings.disk.min.free.percent")).unsigned_abs();
     let (state, transactions) = read_coordinators(&broker, thresholds).await;
 
     let previous = progress.borrow().latest.clone();
@@ -150,19 +148,12 @@ async fn run(broker: Broker, worker: Arc<dyn Worker>, progress: Arc<watch::Sende
     worker.call(finish).await;
 }
 
-fn read_setting(broker: &Broker, image: &Image, name: &str, at_startup: i64) -> u64 {
-    let dynamic = image.configs().node_value::<i64>(broker.node(), name);
-    dynamic.unwrap_or(at_startup).max(0) as u64
-}
-
-fn read_thresholds(broker: &Broker, image: &Image) -> Thresholds {
-    let read = |name: &str, at_startup: i64| read_setting(broker, image, name, at_startup);
-    let settings = broker.settings();
+fn read_thresholds(broker: &Broker) -> Thresholds {
     Thresholds {
-        stall_ms: read("dohle.findings.group.stall.ms", settings.number(key!("dohle.findings.group.stall.ms"))),
-        idle_ms: read("dohle.findings.group.idle.ms", settings.number(key!("dohle.findings.group.idle.ms"))),
-        transaction_ms: read("dohle.findings.transaction.ms", settings.number(key!("dohle.findings.transaction.ms"))),
-        move_ms: read("dohle.findings.move.stall.ms", settings.number(key!("dohle.findings.move.stall.ms"))),
+        stall_ms: broker.current_setting::<i64>(key!("dohle.findings.group.stall.ms")).unsigned_abs(),
+        idle_ms: broker.current_setting::<i64>(key!("dohle.findings.group.idle.ms")).unsigned_abs(),
+        transaction_ms: broker.current_setting::<i64>(key!("dohle.findings.transaction.ms")).unsigned_abs(),
+        move_ms: broker.current_setting::<i64>(key!("dohle.findings.move.stall.ms")).unsigned_abs(),
     }
 }
 

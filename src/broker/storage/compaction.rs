@@ -105,9 +105,10 @@ async fn take_turn(
 ) -> (Turn, Duration, AfterStep) {
     let disks = broker.storage().log_dirs.dirs().len();
     let key_bytes =
-        usize::try_from(broker.current_number(key!("log.cleaner.dedupe.buffer.size"))).unwrap_or(usize::MAX);
+        usize::try_from(broker.current_setting::<i64>(key!("log.cleaner.dedupe.buffer.size"))).unwrap_or(usize::MAX);
     let key_bytes = turn.key_bytes(key_bytes / disks);
-    let bytes_per_second = (broker.current_double(key!("log.cleaner.io.max.bytes.per.second")) / disks as f64).max(1.0);
+    let bytes_per_second =
+        (broker.current_setting::<f64>(key!("log.cleaner.io.max.bytes.per.second")) / disks as f64).max(1.0);
 
     let started_at = Instant::now();
     let after = match job {

@@ -69,8 +69,8 @@ impl Transactions<'_> {
         partitions: &[Arc<Partition>],
     ) -> Vec<ErrorCode> {
         let mut codes = vec![ErrorCode::None; partitions.len()];
-        let must_verify =
-            claim.add_partitions || self.broker.current_boolean(key!("transaction.partition.verification.enable"));
+        let must_verify = claim.add_partitions
+            || self.broker.current_setting::<bool>(key!("transaction.partition.verification.enable"));
         let must_verify = must_verify && (claim.add_partitions || !Mutant::LateBatchTaken.is_enabled());
         for attempt in 0..=MAX_ATTEMPTS {
             for (partition, code) in partitions.iter().zip(&mut codes) {
