@@ -136,7 +136,11 @@ fn find_local_loss(status: &MirrorStatus, is_delayed: bool) -> Option<Finding> {
     let mut remedy = "let the mirror catch up";
     if let Some(kept_by) = &loss.kept_by {
         reason = format!("{reason}, and {kept_by}");
-        remedy = "repair the group whose offsets cannot be stored, or use `dohle mirror alter --exclude-groups`";
+        remedy = if status.hidden_groups.is_some() {
+            "grant the mirror's user Describe on the source's cluster, or copy no groups"
+        } else {
+            "repair the group whose offsets cannot be stored, or use `dohle mirror alter --exclude-groups`"
+        };
     }
     let finding = new_finding(Id::MirrorLocalLoss, status, sentence)
         .with_hint(format!("{remedy}. Until then, a forced promotion needs --accept-loss"));

@@ -236,6 +236,9 @@ fn describe_losses(status: &MirrorStatus, pending: &[&MirrorTopicStatus]) -> Str
         let stopped = count_of(status.stopped_partitions, "partition");
         lines.push(format!("The mirror has stopped {stopped}, which may lack much more."));
     }
+    if let Some(reason) = &status.hidden_groups {
+        lines.push(format!("Some groups may have no offsets here, because {}.", printable(reason)));
+    }
     for group in &status.skipped_groups {
         lines.push(format!("Group {} needs attention, because {}.", printable(&group.name), printable(&group.reason)));
     }

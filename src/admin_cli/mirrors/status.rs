@@ -154,7 +154,12 @@ pub(super) fn check_mark_can_end(status: &MirrorStatus) -> Result<(), CliError> 
     let Some(kept_by) = status.local_loss.as_ref().and_then(|loss| loss.kept_by.as_ref()) else { return Ok(()) };
     let name = &status.name;
     let error = CliError::failed(format!("mirror {name} is marked, and {}", printable(kept_by)));
-    Err(error.with_hint(format!("to exclude a group, run `dohle mirror alter {name} --exclude-groups GROUP`")))
+    let hint = if status.hidden_groups.is_some() {
+        "if the source is a Dohle cluster, run `dohle acl grant USER --operation describe --cluster` there".to_owned()
+    } else {
+        format!("to exclude a group, run `dohle mirror alter {name} --exclude-groups GROUP`")
+    };
+    Err(error.with_hint(hint))
 }
 
 /// Returns the time that is left if the lag keeps shrinking as it has during `elapsed`.
@@ -300,10 +305,13 @@ fn format_problems(status: &MirrorStatus) -> Vec<String> {
         let hint = if is_cut { "hint: add --partitions to list the others\n" } else { "" };
         sections.push(format!("{heading}\n{}{hint}", table.render()));
     }
-    if !status.not_copied.is_empty() || !status.skipped_groups.is_empty() {
+    if !status.not_copied.is_empty() || !status.skipped_groups.is_empty() || status.hidden_groups.is_some() {
         let mut table = TextTable::new(["NOT-COPIED", "REASON"]);
         for item in &status.not_copied {
             table.push([printable(&item.name), printable(&item.reason)]);
+        }
+        if let Some(reason) = &status.hidden_groups {
+            table.push(["any hidden group".to_owned(), printable(reason)]);
         }
         for group in &status.skipped_groups {
             table.push([format!("group {}", printable(&group.name)), printable(&group.reason)]);
@@ -387,6 +395,15 @@ mod tests {
         {
             assert_eq!(is_complete(&status, Duration::from_millis(waited_ms)).ok(), expected, "row {row}");
         }
+    }
+
+    #[test]
+    fn the_remedy_for_hidden_groups_is_a_permission() {
+        let local_loss = Some(MirrorLoss { kept_by: Some("a reason".into()), ..MirrorLoss::default() });
+        let status = MirrorStatus { local_loss, hidden_groups: Some("a reason".into()), ..caught_up() };
+        let error = format!("{:?}", check_mark_can_end(&status));
+        assert!(error.contains("describe --cluster") && !error.contains("--exclude-groups"), "{error}");
+        assert!(format_problems(&status)[0].contains("any hidden group"), "the status should list them");
     }
 
     #[test]

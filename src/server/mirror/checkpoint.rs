@@ -103,6 +103,8 @@ pub(super) struct CheckpointStatus {
     pub copied_groups: u32,
     /// The ids of groups that need attention, each with a reason.
     pub skipped_groups: Vec<(String, String)>,
+    /// The reason why the source may have omitted groups from the last checkpoint that was taken.
+    pub hidden_groups: Option<&'static str>,
     /// The reason why the last applied checkpoint could clear no mark, if it has not stored the offsets of a group.
     pub unstored: Option<String>,
     /// The mirror's revision in that checkpoint. A later one may exclude the group.
@@ -341,6 +343,7 @@ impl Checkpoints {
             stable: promoted.map(|topics| before.partitions_of(&scope.names_among(topics))).unwrap_or_default(),
         };
         let groups = read_groups(source, &self.brokers, &query).await?;
+        self.status.hidden_groups = groups.hidden;
 
         // The output for those offsets may be in a topic or a partition that was created a moment ago.
         let is_selected = |name: &str| topic_filter.matches(name) && !is_kafka_internal(name);
@@ -441,6 +444,7 @@ fn describe(checkpoint: &Checkpoint, outcomes: &Outcomes, mirror: &Mirror) -> Ch
         held_back_by: None,
         copied_groups: u32::try_from(copied).unwrap_or(u32::MAX),
         skipped_groups: describe_skipped(&checkpoint.groups, outcomes),
+        hidden_groups: checkpoint.groups.hidden,
         unstored: rules::describe_unstored(&checkpoint.groups, outcomes),
         applied_revision: mirror.revision,
         needs_sync: false,

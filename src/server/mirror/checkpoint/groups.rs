@@ -3,8 +3,6 @@
 //! A coordinator that was replaced without knowing it reports old offsets. They are safe to store, but an application
 //! would repeat input after a planned promotion. Its successor lists the same groups, so a reading in which two brokers
 //! list one group fails. So does a reading in which no broker lists a group that still has offsets.
-//!
-//! A list from which the source may have omitted groups counts as one more unreadable group, [`UNLISTED`].
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,8 +39,6 @@ const ENTRY_BYTES: usize = 128;
 const FORBIDDEN: &str = "the source denies access to it; grant the mirror's user Describe on it, or exclude it";
 const UNSUPPORTED: &str = "the source cannot report the offsets of share groups; exclude it with `dohle mirror alter`";
 
-/// Stands for the groups that the source may have omitted from its list.
-const UNLISTED: &str = "(unlisted)";
 const INCOMPLETE: &str = "the source may hide groups; grant the mirror's user Describe on the cluster, or copy no \
     groups with `--exclude-groups '.*'`";
 
@@ -196,12 +192,12 @@ impl<'a> GroupReader<'a> {
     /// broker would leave every group without offsets, and would set no mark.
     pub(super) fn add_permission(&mut self, response: Option<&DescribeClusterResponse>) -> Result<(), HintedError> {
         let Some(response) = response else {
-            self.groups.unreadable.insert(Text::from_static(UNLISTED), group_list::UNVERIFIABLE);
+            self.groups.hidden = Some(group_list::UNVERIFIABLE);
             return Ok(());
         };
         check_code("its cluster", response.error_code)?;
         if !group_list::is_complete(response) {
-            self.groups.unreadable.insert(Text::from_static(UNLISTED), INCOMPLETE);
+            self.groups.hidden = Some(INCOMPLETE);
         }
         Ok(())
     }

@@ -145,6 +145,9 @@ fn compare_groups(
     obstacles: &mut Sentences,
     warnings: &mut Sentences,
 ) {
+    if let Some(reason) = second.groups.hidden {
+        obstacles.push(format!("some groups may not be copied, because {reason}"));
+    }
     for (id, reason) in &second.groups.unreadable {
         obstacles.push(format!("group {} is not copied, because {reason}", excerpt(id)));
     }

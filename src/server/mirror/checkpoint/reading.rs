@@ -143,9 +143,10 @@ pub(super) struct Prefix {
 pub(super) struct SourceGroups {
     /// The groups that have offsets in the mirror's topics.
     pub by_id: BTreeMap<Text, SourceGroup>,
-    /// The groups whose offsets the source does not reveal, with the reasons. One entry may stand for all the groups
-    /// that it does not even list.
+    /// The groups whose offsets the source does not reveal, with the reasons.
     pub unreadable: BTreeMap<Text, &'static str>,
+    /// The reason, with a remedy, why the source may have omitted further groups from its list.
+    pub hidden: Option<&'static str>,
 }
 
 #[derive(Clone, Default, Debug)]

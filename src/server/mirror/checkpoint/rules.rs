@@ -292,9 +292,10 @@ pub(super) fn list_skipped<'a>(
 
 /// Returns why a reached checkpoint cannot clear a mark, unless it has stored the offsets of every selected group.
 pub(super) fn describe_unstored(groups: &SourceGroups, outcomes: &Outcomes) -> Option<String> {
+    if let Some(reason) = groups.hidden {
+        return Some(format!("the mirror may lack the offsets of some groups, because {reason}"));
+    }
     let is_unstored = |id: &Text| match outcomes.get(id) {
-        // A real group can have the id that stands for the unlisted ones.
-        _ if groups.unreadable.contains_key(id) => true,
         Some(CopyOutcome::Stored) => false,
         // A consumer group gets the source's offsets even while it is being tried here. A share group does not.
         Some(CopyOutcome::InUse | CopyOutcome::Ahead) => groups.by_id.get(id).is_some_and(|group| group.is_share_group),
@@ -310,7 +311,8 @@ pub(super) fn describe_unstored(groups: &SourceGroups, outcomes: &Outcomes) -> O
 /// Returns whether a selected group may have no offsets here, so that its application would start at the end of its
 /// input without any error. A group that is in use here, or is of the other kind, only keeps an existing mark.
 pub(super) fn needs_mark(groups: &SourceGroups, outcomes: &Outcomes) -> bool {
-    !groups.unreadable.is_empty() || outcomes.values().any(|outcome| *outcome == CopyOutcome::NoRoom)
+    let is_read_in_part = groups.hidden.is_some() || !groups.unreadable.is_empty();
+    is_read_in_part || outcomes.values().any(|outcome| *outcome == CopyOutcome::NoRoom)
 }
 
 /// Returns what the operator must know about a group's outcome, if anything.

@@ -372,8 +372,7 @@ fn a_list_of_groups_is_complete_only_if_every_response_allows_describing_the_clu
             reader.add_permission(Some(&response)).unwrap();
         }
         let mut it = Fixture::new();
-        it.second.groups.unreadable = reader.finish().unwrap().unreadable;
-        it.outcomes.insert(Text::from("(unlisted)"), CopyOutcome::Stored);
+        it.second.groups.hidden = reader.finish().unwrap().hidden;
 
         let unstored = rules::describe_unstored(&it.second.groups, &it.outcomes);
         for reason in [unstored, it.compare(&[]).obstacles.pop()] {

@@ -24,6 +24,8 @@ pub(super) struct Report {
     pub held_back_by: Option<String>,
     pub copied_groups: u32,
     pub skipped_groups: Vec<NotCopied>,
+    /// The reason why the source may omit groups from its list.
+    pub hidden_groups: Option<&'static str>,
     /// The reason why the last applied checkpoint could clear no mark, and the mirror's revision in it.
     pub unstored: Option<String>,
     pub checkpoint_revision: u64,
@@ -47,6 +49,7 @@ impl Report {
             held_back_by: self.held_back_by.as_deref().map(make_printable).unwrap_or_default(),
             copied_groups: self.copied_groups,
             skipped_groups: self.skipped_groups.iter().map(to_item).collect(),
+            hidden_groups: self.hidden_groups.map(str::to_owned),
             not_copied: self.not_copied.iter().map(to_item).collect(),
             sizes: self.sizes.clone(),
             late_writes: self.late_writes.iter().take(MAX_LATE_WRITES).cloned().collect(),

@@ -322,6 +322,7 @@ impl Rounds {
         report.held_back_by = status.held_back_by;
         report.copied_groups = status.copied_groups;
         report.skipped_groups = skipped;
+        report.hidden_groups = status.hidden_groups;
         report.unstored = status.unstored;
         report.checkpoint_revision = status.applied_revision;
     }
