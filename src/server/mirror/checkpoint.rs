@@ -122,6 +122,14 @@ struct Round<'a> {
     epoch: LeaderEpoch,
 }
 
+/// The reason for reading the source's groups.
+enum Purpose {
+    /// `stable` has the partitions in which to look for the offsets of open transactions.
+    Checkpoint { stable: Vec<(Text, Vec<i32>)> },
+    /// Only a listed group can be held, so the source need not confirm that its list is complete.
+    Hold,
+}
+
 /// A checkpoint that has just been applied.
 struct Applied {
     checkpoint: Checkpoint,
@@ -152,25 +160,33 @@ impl Checkpoints {
 
     /// Makes the group coordinators hold the groups that the source has now (`coordinator/group/offsets/origin.rs`).
     async fn hold_groups(&mut self, round: Round<'_>) -> Result<(), HintedError> {
-        let Round { broker, source, mirror, epoch } = round;
+        let Round { broker, mirror, epoch, .. } = round;
         let image = broker.image();
         let scope = Scope::of(&image, mirror);
-        let filter = NameMatcher::new(&mirror.spec.groups)?;
-        let names = scope.names();
-        let query = GroupQuery {
-            filter: &filter,
-            topics: &names,
-            known: &self.known,
-            needs_complete_list: !mirror.spec.groups.excludes_everything(),
-            stable: Vec::new(),
-        };
-        let groups = read_groups(source, &self.brokers, &query).await?;
+        let groups = self.read_selected(round, &scope.names(), Purpose::Hold).await?;
 
         let unreached = rules::list_unreached(&image, &scope, &groups);
         if let Some(outcomes) = self.tickets.deliver(broker, mirror.id, epoch, unreached.iter().collect()).await {
             self.status.skipped_groups = describe_skipped(&groups, &outcomes);
         }
         Ok(())
+    }
+
+    /// Reads the offsets that the mirror's groups have in `topics`.
+    async fn read_selected(
+        &self,
+        round: Round<'_>,
+        topics: &BTreeSet<Text>,
+        purpose: Purpose,
+    ) -> Result<SourceGroups, HintedError> {
+        let selection = &round.mirror.spec.groups;
+        let filter = NameMatcher::new(selection)?;
+        let (needs_complete_list, stable) = match purpose {
+            Purpose::Checkpoint { stable } => (!selection.excludes_everything(), stable),
+            Purpose::Hold => (false, Vec::new()),
+        };
+        let query = GroupQuery { filter: &filter, topics, known: &self.known, needs_complete_list, stable };
+        Box::pin(read_groups(round.source, &self.brokers, &query)).await
     }
 
     fn record_failure(&mut self, source: &KafkaCluster, error: &HintedError) {
@@ -320,12 +336,11 @@ impl Checkpoints {
         round: Round<'_>,
         promoted: Option<&[TopicId]>,
     ) -> Result<Option<Checkpoint>, HintedError> {
-        let Round { broker, source, mirror, .. } = round;
+        let Round { broker, mirror, .. } = round;
         let began_at = broker.world().clock.now();
         let image = broker.image();
         let scope = Scope::of(&image, mirror);
         let topic_filter = NameMatcher::new(&mirror.spec.topics)?;
-        let group_filter = NameMatcher::new(&mirror.spec.groups)?;
         let cluster = Some(mirror.source_cluster.as_str());
 
         // Requests name topics, so their ids are read before and after. Only a request that names a topic shows whether
@@ -335,14 +350,8 @@ impl Checkpoints {
         let mut starts = self.brokers.read_boundaries(&before, &names, Boundary::Start).await?;
         rules::raise_starts(&mut starts, &image, &scope);
 
-        let query = GroupQuery {
-            filter: &group_filter,
-            topics: &names,
-            known: &self.known,
-            needs_complete_list: !mirror.spec.groups.excludes_everything(),
-            stable: promoted.map(|topics| before.partitions_of(&scope.names_among(topics))).unwrap_or_default(),
-        };
-        let groups = read_groups(source, &self.brokers, &query).await?;
+        let stable = promoted.map(|topics| before.partitions_of(&scope.names_among(topics))).unwrap_or_default();
+        let groups = self.read_selected(round, &names, Purpose::Checkpoint { stable }).await?;
         self.status.hidden_groups = groups.hidden;
 
         // The output for those offsets may be in a topic or a partition that was created a moment ago.
