@@ -103,6 +103,7 @@ impl RunningBroker {
             completions: Arc::clone(&completions),
             versions: Default::default(),
         };
+        let groups = GroupContext::new(identity.node, node, Arc::clone(&totals));
         let reminders = Arc::new(ReminderQueue::default());
         let share_states = ShareCoordinatorContext { reminders: Arc::clone(&reminders), totals: Arc::clone(&totals) };
         let broker = Broker(Arc::new(Inner {
@@ -118,7 +119,7 @@ impl RunningBroker {
             applied: Mutex::default(),
             peers: PeerState::default(),
             coordinators: CoordinatorSet {
-                groups: ShardTable::new(Arc::clone(&context), GroupContext::new(node, Arc::clone(&totals)), node),
+                groups: ShardTable::new(Arc::clone(&context), groups, node),
                 transactions: ShardTable::new(Arc::clone(&context), transactions, node),
                 schemas: ShardTable::new(Arc::clone(&context), Mutex::default(), node),
                 share_states: ShardTable::new(Arc::clone(&context), share_states, node),

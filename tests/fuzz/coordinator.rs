@@ -259,6 +259,7 @@ fn load_groups(log: &mut TestLog, now: u64) -> GroupCoordinatorShard {
 
 fn with_group_env(log: &mut TestLog, now: u64, step: impl FnOnce(&mut group::Env<'_>)) {
     let settings = GroupSettings {
+        node: NodeId(1),
         initial_rebalance_delay_ms: 200,
         min_session_timeout_ms: 6_000,
         max_session_timeout_ms: 1_800_000,

@@ -1,6 +1,5 @@
 //! Defines the state machine trait for all coordinators, and implements it for groups.
 
-use std::borrow::Cow;
 use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
@@ -139,21 +138,9 @@ pub struct GroupContext {
 }
 
 impl GroupContext {
-    pub(in crate::broker) fn new(node: &ResolvedConfig, totals: Arc<Totals>) -> Self {
-        Self { settings: group_settings(node), totals, events: Mutex::default() }
+    pub(in crate::broker) fn new(me: NodeId, node: &ResolvedConfig, totals: Arc<Totals>) -> Self {
+        Self { settings: group_settings(me, node), totals, events: Mutex::default() }
     }
-}
-
-/// Returns the settings from the startup of `node`, with the values that have been changed at runtime.
-fn current_settings<'a>(at_startup: &'a GroupSettings, image: &Image, node: NodeId) -> Cow<'a, GroupSettings> {
-    let mut settings = Cow::Borrowed(at_startup);
-    if let Some(ms) = image.configs().node_value(node, CONSUMER_ASSIGNMENT_INTERVAL.name()) {
-        settings.to_mut().consumer.assignment_interval_ms = ms;
-    }
-    if let Some(ms) = image.configs().node_value(node, STREAMS_ASSIGNMENT_INTERVAL.name()) {
-        settings.to_mut().streams.assignment_interval_ms = ms;
-    }
-    settings
 }
 
 impl ShardStateMachine for GroupCoordinatorShard {
@@ -164,13 +151,12 @@ impl ShardStateMachine for GroupCoordinatorShard {
     type ReplayError = DecodeError;
 
     fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
-        let settings = current_settings(&step.context.settings, step.image, step.broker.me);
         let mut events = Vec::new();
         let mut env = Env {
             now: step.moment.now,
             wall: step.moment.wall,
             image: step.image,
-            settings: &settings,
+            settings: &step.context.settings,
             totals: &step.context.totals,
             owner: Owner::CLUSTER,
             log: step.log,
@@ -235,11 +221,12 @@ impl ShardStateMachine for GroupCoordinatorShard {
 /// Converts `offsets.retention.minutes`, because the coordinator counts time in milliseconds.
 const MILLIS_PER_MINUTE: i64 = 60_000;
 
-pub(in crate::broker) fn group_settings(node: &ResolvedConfig) -> GroupSettings {
+pub(in crate::broker) fn group_settings(me: NodeId, node: &ResolvedConfig) -> GroupSettings {
     let number = |name| node.number(name);
     let count = |name| usize::try_from(node.number(name)).unwrap_or(usize::MAX);
     let int = |name| i32::try_from(node.number(name)).unwrap_or(i32::MAX);
     GroupSettings {
+        node: me,
         initial_rebalance_delay_ms: number(key!("group.initial.rebalance.delay.ms")).unsigned_abs(),
         min_session_timeout_ms: int(key!("group.min.session.timeout.ms")),
         max_session_timeout_ms: int(key!("group.max.session.timeout.ms")),
@@ -295,7 +282,7 @@ mod tests {
 
     #[test]
     fn assignment_intervals_follow_the_dynamic_configuration() {
-        let at_startup = group_settings(&ResolvedConfig::default());
+        let settings = group_settings(NodeId(1), &ResolvedConfig::default());
         let mut image = Image::default();
         for (key, value, expected) in
             [(CONSUMER_ASSIGNMENT_INTERVAL, "5", [5, 1_000]), (STREAMS_ASSIGNMENT_INTERVAL, "7", [5, 7])]
@@ -303,8 +290,8 @@ mod tests {
             let scope = ConfigScope::Cluster;
             let record = MetadataRecord::ConfigSet { scope, key: key.name().into(), value: value.into() };
             image.apply(MetadataIndex(1), &record);
-            let current = current_settings(&at_startup, &image, NodeId(1));
-            assert_eq!([current.consumer.assignment_interval_ms, current.streams.assignment_interval_ms], expected);
+            let consumer = settings.consumer_assignment_interval_ms(&image);
+            assert_eq!([consumer, settings.streams_assignment_interval_ms(&image)], expected);
         }
     }
 
@@ -312,6 +299,6 @@ mod tests {
     fn default_initial_rebalance_delay_is_the_reported_one() {
         let node = ResolvedConfig::default();
         assert_eq!(node.number(key!("group.initial.rebalance.delay.ms")), 3_000);
-        assert_eq!(group_settings(&node).initial_rebalance_delay_ms, 3_000);
+        assert_eq!(group_settings(NodeId(1), &node).initial_rebalance_delay_ms, 3_000);
     }
 }

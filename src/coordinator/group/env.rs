@@ -6,9 +6,10 @@ use std::sync::Arc;
 use super::events::GroupEvent;
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
-use crate::base::ids::{MetadataIndex, Uuid};
+use crate::base::ids::{MetadataIndex, NodeId, Uuid};
 use crate::base::ledger::Owner;
 use crate::base::time::Millis;
+use crate::config::{KeyName, key};
 use crate::coordinator::totals::Totals;
 use crate::coordinator::{self, CoordinatorLog};
 use crate::kafka_wire::Text;
@@ -73,6 +74,8 @@ pub type TopicFilter = Arc<dyn Fn(&Image, &str) -> bool + Send + Sync>;
 /// The group coordinator's settings. Each field has the meaning of the Kafka configuration key it is named after.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct GroupSettings {
+    /// The broker that was started with these settings. Its dynamic configuration overrides some of them.
+    pub node: NodeId,
     pub initial_rebalance_delay_ms: u64,
     pub min_session_timeout_ms: i32,
     pub max_session_timeout_ms: i32,
@@ -86,6 +89,24 @@ pub struct GroupSettings {
     pub consumer: ConsumerSettings,
     pub share: ShareSettings,
     pub streams: StreamsSettings,
+}
+
+impl GroupSettings {
+    /// Returns the current interval for a consumer group that does not override it.
+    pub(crate) fn consumer_assignment_interval_ms(&self, image: &Image) -> u64 {
+        let dynamic = self.dynamic_value(image, key!("group.consumer.assignment.interval.ms"));
+        dynamic.unwrap_or(self.consumer.assignment_interval_ms)
+    }
+
+    /// Returns the current interval for a streams group that does not override it.
+    pub(crate) fn streams_assignment_interval_ms(&self, image: &Image) -> u64 {
+        let dynamic = self.dynamic_value(image, key!("group.streams.assignment.interval.ms"));
+        dynamic.unwrap_or(self.streams.assignment_interval_ms)
+    }
+
+    fn dynamic_value(&self, image: &Image, key: KeyName<i64>) -> Option<u64> {
+        image.configs().node_value(self.node, key.name())
+    }
 }
 
 /// Settings of streams groups (KIP-1071). All but `max_size` can be overridden for an individual group.

@@ -194,7 +194,7 @@ impl ConsumerGroup {
 
     pub(super) fn assignment_interval_ms(&self, env: &Env<'_>) -> u64 {
         self.config(env, key!("consumer.assignment.interval.ms"))
-            .unwrap_or(env.settings.consumer.assignment_interval_ms)
+            .unwrap_or_else(|| env.settings.consumer_assignment_interval_ms(env.image))
     }
 
     pub(super) fn heartbeat_interval_ms(&self, env: &Env<'_>) -> u64 {

@@ -296,7 +296,8 @@ impl StreamsGroup {
     }
 
     pub(super) fn assignment_interval_ms(&self, env: &Env<'_>) -> u64 {
-        self.config(env, key!("streams.assignment.interval.ms")).unwrap_or(env.settings.streams.assignment_interval_ms)
+        self.config(env, key!("streams.assignment.interval.ms"))
+            .unwrap_or_else(|| env.settings.streams_assignment_interval_ms(env.image))
     }
 
     pub(super) fn initial_rebalance_delay_ms(&self, env: &Env<'_>) -> u64 {

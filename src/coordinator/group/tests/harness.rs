@@ -423,6 +423,7 @@ fn subscription(topic: &str, owned: &[i32]) -> Bytes {
 
 fn settings() -> GroupSettings {
     GroupSettings {
+        node: NodeId(1),
         initial_rebalance_delay_ms: 200,
         min_session_timeout_ms: 6_000,
         max_session_timeout_ms: 30 * MINUTE as i32,

@@ -163,6 +163,7 @@ const CLIENT: ClientInfo<'static> = ClientInfo { id: "jay", host: "/127.0.0.1", 
 
 fn settings() -> GroupSettings {
     GroupSettings {
+        node: NodeId(1),
         initial_rebalance_delay_ms: 200,
         min_session_timeout_ms: 6_000,
         max_session_timeout_ms: 1_800_000,
