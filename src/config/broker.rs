@@ -237,6 +237,7 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
              use twice this size.",
         ),
         double("log.cleaner.io.max.bytes.per.second", f64::MAX)
+            .at_least(1)
             .doc("Maximum bytes per second that compaction reads and writes."),
         long("log.cleaner.backoff.ms", 15 * SECOND)
             .at_least(0)

@@ -192,9 +192,8 @@ impl Key {
             Constraint::NotEmpty => format!("{noun}, not empty"),
             Constraint::OneOf(choices) => format!("{each}{}", join_choices(choices)),
             Constraint::Format(description, _) => format!("{each}{description}"),
-            Constraint::Any | Constraint::AtLeast(_) | Constraint::Within(..) | Constraint::WithinOr(..) => {
-                noun.to_owned()
-            }
+            Constraint::AtLeast(min) => format!("{noun}, at least {min}"),
+            Constraint::Any | Constraint::Within(..) | Constraint::WithinOr(..) => noun.to_owned(),
         }
     }
 
@@ -221,6 +220,9 @@ impl Key {
                     }
                 }
             }
+            (ValueType::Double, Constraint::AtLeast(min)) if text.parse::<f64>().is_ok_and(f64::is_finite) => {
+                format!("Value must be at least {min}")
+            }
             (ValueType::Double, _) => match text.parse::<f64>() {
                 Ok(number) if number < 0.0 => "Value must be at least 0".to_owned(),
                 Ok(_) => "Value must be no more than 1".to_owned(),
@@ -240,7 +242,11 @@ impl Key {
             }
             ValueType::Double => {
                 let number: f64 = text.parse().ok()?;
-                let is_valid = !matches!(self.constraint, Constraint::Ratio) || (0.0..=1.0).contains(&number);
+                let is_valid = match self.constraint {
+                    Constraint::Ratio => (0.0..=1.0).contains(&number),
+                    Constraint::AtLeast(min) => number >= min as f64,
+                    _ => true,
+                };
                 (number.is_finite() && is_valid).then_some(Value::Double(number))
             }
             ValueType::List => {

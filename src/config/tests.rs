@@ -259,6 +259,17 @@ fn check_outputs_json() {
     );
 }
 
+#[test]
+fn a_rate_that_would_stop_compaction_is_refused() {
+    let rate = table::server_key("log.cleaner.io.max.bytes.per.second").unwrap();
+    for text in ["0", "-1", "0.5"] {
+        let error = rate.parse(text).unwrap_err();
+        assert!(error.to_string().ends_with("expected a number, at least 1"), "{error}");
+        assert!(error.to_kafka_message().ends_with("Value must be at least 1"), "{error:?}");
+    }
+    assert_eq!(rate.parse("1"), Ok(Value::Double(1.0)));
+}
+
 // TOML.
 
 #[test]

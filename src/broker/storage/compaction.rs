@@ -20,12 +20,34 @@ use super::compaction_schedule::{CompactionSchedule, Turn};
 use super::log_dirs::DiskIndex;
 use crate::base::error::HintedError;
 use crate::base::executor::Worker;
-use crate::base::ids::Offset;
+use crate::base::ids::{NodeId, Offset};
 use crate::broker::Broker;
-use crate::config::key;
+use crate::config::{ResolvedConfig, key};
 use crate::log::{Compaction, CompactionStep, DeletedFiles, DirtyRange};
+use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
 use crate::partition::Partition;
+
+/// A broker's settings for compaction. They can change at runtime, so each step and each round resolves them again.
+#[derive(PartialEq, Debug)]
+pub(super) struct CleanerSettings {
+    key_bytes: usize,
+    bytes_per_second: f64,
+    pub backoff: Duration,
+}
+
+impl CleanerSettings {
+    pub(super) fn resolve(image: &Image, me: NodeId, node: &ResolvedConfig) -> Self {
+        let configs = image.configs();
+        let key_bytes = configs.current::<i64>(me, node, key!("log.cleaner.dedupe.buffer.size"));
+        let backoff_ms = configs.current::<i64>(me, node, key!("log.cleaner.backoff.ms"));
+        Self {
+            key_bytes: usize::try_from(key_bytes).unwrap_or(usize::MAX),
+            bytes_per_second: configs.current::<f64>(me, node, key!("log.cleaner.io.max.bytes.per.second")),
+            backoff: Duration::from_millis(backoff_ms.unsigned_abs()),
+        }
+    }
+}
 
 /// The result of a step. The default is a pass that has ended.
 #[derive(Default)]
@@ -104,11 +126,9 @@ async fn take_turn(
     job: Job,
 ) -> (Turn, Duration, AfterStep) {
     let disks = broker.storage().log_dirs.dirs().len();
-    let key_bytes =
-        usize::try_from(broker.current_setting::<i64>(key!("log.cleaner.dedupe.buffer.size"))).unwrap_or(usize::MAX);
-    let key_bytes = turn.key_bytes(key_bytes / disks);
-    let bytes_per_second =
-        (broker.current_setting::<f64>(key!("log.cleaner.io.max.bytes.per.second")) / disks as f64).max(1.0);
+    let settings = CleanerSettings::resolve(&broker.image(), broker.node(), broker.settings());
+    let key_bytes = turn.key_bytes(settings.key_bytes / disks);
+    let bytes_per_second = (settings.bytes_per_second / disks as f64).max(1.0);
 
     let started_at = Instant::now();
     let after = match job {
@@ -233,5 +253,27 @@ fn step(
             let cleanup = pass.abort().map_err(|error| format!("{reason}; failed to abort the compaction: {error}"));
             (None, Err(HintedError::new(cleanup.err().unwrap_or(reason))))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::MetadataIndex;
+    use crate::metadata::MetadataRecord;
+
+    #[test]
+    fn cleaner_settings_follow_the_dynamic_configuration() {
+        let mut image = Image::default();
+        for (scope, key, value) in [
+            (ConfigScope::Cluster, "log.cleaner.dedupe.buffer.size", "2048"),
+            (ConfigScope::Cluster, "log.cleaner.io.max.bytes.per.second", "1.5E3"),
+            (ConfigScope::Node(NodeId(1)), "log.cleaner.backoff.ms", "7"),
+        ] {
+            image.apply(MetadataIndex(1), &MetadataRecord::ConfigSet { scope, key: key.into(), value: value.into() });
+        }
+        let expected =
+            CleanerSettings { key_bytes: 2_048, bytes_per_second: 1_500.0, backoff: Duration::from_millis(7) };
+        assert_eq!(CleanerSettings::resolve(&image, NodeId(1), &ResolvedConfig::default()), expected);
     }
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use super::compaction::CleanerSettings;
 use super::copies::PartitionKey;
 use super::log_dirs::DiskIndex;
 use crate::base::executor::Worker;
@@ -177,7 +178,7 @@ fn run_round(broker: &Broker, disk: DiskIndex, mut due: Vec<Arc<Partition>>) -> 
     let compacts = broker.settings().boolean(key!("log.cleaner.enable"));
     let unflushed = due.iter().filter(|partition| partition.is_idle_and_unflushed()).cloned().collect();
     let check = Duration::from_millis(broker.settings().number(key!("log.retention.check.interval.ms")).unsigned_abs());
-    let backoff = Duration::from_millis(broker.current_setting::<i64>(key!("log.cleaner.backoff.ms")).unsigned_abs());
+    let backoff = CleanerSettings::resolve(&broker.image(), broker.node(), broker.settings()).backoff;
     let finish = |partition: &Arc<Partition>| {
         let delays = [recheck_damage(broker, partition), partition.finish_maintenance(check, backoff)];
         (Arc::clone(partition), delays.into_iter().flatten().min())

@@ -10,6 +10,7 @@ use super::tools::{dump_compacted_log, dump_log, files, run, run_tool};
 use crate::cluster::Cluster;
 use crate::process::with_timeout;
 use crate::programs::is_missing;
+use crate::security::commands::shell;
 
 const RECORDS: usize = 30_000;
 const KEYS: usize = 300;
@@ -147,7 +148,11 @@ mod java {
         if is_missing(&["java", "mvn", "kcat"]) {
             return;
         }
-        let mut cluster = Cluster::start(1, &["log.retention.check.interval.ms=100", "log.cleaner.backoff.ms=100"]);
+        // At this rate, compaction finishes only if the change below takes effect without a restart.
+        let slow = "log.cleaner.io.max.bytes.per.second=1";
+        let mut cluster =
+            Cluster::start(1, &["log.retention.check.interval.ms=100", "log.cleaner.backoff.ms=100", slow]);
+        shell(&cluster, 1, "dohle config set --node 1 log.cleaner.io.max.bytes.per.second=1000000000000").ok();
         check_delete_records(&mut cluster);
         check_size_retention(&mut cluster);
         let keys = check_compaction(&mut cluster);
