@@ -42,7 +42,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::peers::{PartitionCopy, describe_copies, follow_starts};
-use super::survey::{NameMatcher, is_kafka_internal};
+use super::survey::{NameMatcher, NotCopied, is_kafka_internal};
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
@@ -90,6 +90,8 @@ pub(super) struct Checkpoints {
     pending: Option<Checkpoint>,
     /// The groups that had committed offsets in the last applied checkpoint.
     known: BTreeSet<Text>,
+    /// The copied topics that the source had deleted when the last reading began.
+    deleted: Vec<Text>,
     status: CheckpointStatus,
 }
 
@@ -198,6 +200,13 @@ impl Checkpoints {
 
     pub(super) fn status(&self) -> CheckpointStatus {
         self.status.clone()
+    }
+
+    /// Lists the deletions that are not copied. The coordinator's comparison of the topics cannot report them, because
+    /// it takes a hidden topic for a deleted one, and its result can be a minute older than the applied checkpoint.
+    pub(super) fn list_deletions(&self) -> Vec<NotCopied> {
+        let reason = "the source has deleted the topic; the copy stays";
+        self.deleted.iter().map(|name| NotCopied::note(&format!("the deletion of topic {name}"), reason)).collect()
     }
 
     /// Applies checkpoints until nothing stands in the way of a planned promotion, or until `deadline`. No topics means
@@ -347,6 +356,7 @@ impl Checkpoints {
         // it is deleted or hidden by an ACL.
         let names = scope.names();
         let before = self.brokers.list_named(cluster, &names).await?;
+        self.deleted = rules::list_deleted(&scope, &before);
         let mut starts = self.brokers.read_boundaries(&before, &names, Boundary::Start).await?;
         rules::raise_starts(&mut starts, &image, &scope);
 

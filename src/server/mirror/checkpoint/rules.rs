@@ -101,6 +101,13 @@ pub(super) fn find_hold(
     None
 }
 
+/// Returns the copied topics that the source has deleted. Only a `layout` from a request that has named the topics can
+/// distinguish them from hidden ones.
+pub(super) fn list_deleted(scope: &Scope, layout: &Layout) -> Vec<Text> {
+    let is_deleted = |name: &Text| !layout.topics.contains_key(name) && !layout.hidden.contains(name);
+    scope.names().into_iter().filter(is_deleted).collect()
+}
+
 /// Raises the source's start offsets to the `skipped_to` in an `image` from before they were read.
 ///
 /// A start can move back when the source's leader crashes or changes. The skipped records are still missing here, so no

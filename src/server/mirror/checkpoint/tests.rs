@@ -392,6 +392,15 @@ fn a_source_without_describe_cluster_sets_a_mark_and_does_not_fail_the_reading()
 }
 
 #[test]
+fn a_hidden_topic_is_not_reported_as_deleted() {
+    let Checkpoint { scope, mut layout, .. } = Fixture::new().checkpoint;
+    assert!(rules::list_deleted(&scope, &layout).is_empty(), "the source has both topics");
+    layout.topics.clear();
+    layout.hidden.insert(Text::from("input"));
+    assert_eq!(rules::list_deleted(&scope, &layout), [Text::from("output")]);
+}
+
+#[test]
 fn a_group_without_room_sets_a_mark_and_a_trial_does_not() {
     let sets_mark = [CopyOutcome::NoRoom, CopyOutcome::InUse]
         .map(|outcome| rules::needs_mark(&SourceGroups::default(), &Outcomes::from([(Text::from("app"), outcome)])));

@@ -35,6 +35,8 @@ pub(super) struct Report {
     /// The source's ids of the selected topics, apart from those in `not_copied`.
     pub source_topics: Vec<TopicId>,
     pub not_copied: Vec<NotCopied>,
+    /// The copied topics that the source has deleted, according to the checkpoints.
+    pub deletions: Vec<NotCopied>,
     pub sizes: Vec<SourceTopicSize>,
     pub late_checked_at: Option<WallMillis>,
     pub late_writes: Vec<LateWrite>,
@@ -50,7 +52,7 @@ impl Report {
             copied_groups: self.copied_groups,
             skipped_groups: self.skipped_groups.iter().map(to_item).collect(),
             hidden_groups: self.hidden_groups.map(str::to_owned),
-            not_copied: self.not_copied.iter().map(to_item).collect(),
+            not_copied: self.not_copied.iter().chain(&self.deletions).map(to_item).collect(),
             sizes: self.sizes.clone(),
             late_writes: self.late_writes.iter().take(MAX_LATE_WRITES).cloned().collect(),
             sync_age_ms: self.synced_at.map(age),

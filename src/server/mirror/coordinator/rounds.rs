@@ -323,6 +323,7 @@ impl Rounds {
         report.copied_groups = status.copied_groups;
         report.skipped_groups = skipped;
         report.hidden_groups = status.hidden_groups;
+        report.deletions = limit_items(self.checkpoints.list_deletions());
         report.unstored = status.unstored;
         report.checkpoint_revision = status.applied_revision;
     }

@@ -17,7 +17,7 @@ use crate::client::KafkaCluster;
 use crate::controller::{AclChange, Command, Rejection, Reply, SourceTopic};
 use crate::kafka_wire::Text;
 use crate::metadata::Image;
-use crate::metadata::mirrors::{Mirror, MirrorPhase};
+use crate::metadata::mirrors::Mirror;
 use crate::metadata::record::RecordOrigin;
 use crate::server::mirror::survey::NameMatcher;
 use crate::server::mirror::survey::catalog::{Catalog, dial_any, list_brokers, read_catalog};
@@ -43,7 +43,7 @@ pub(super) struct SyncOutcome {
     pub failed_topics: BTreeMap<String, String>,
     /// The topics with a change that has yet to be confirmed or stored. Another comparison resolves that.
     pub unconfirmed_topics: BTreeSet<String>,
-    /// The settings that cannot be copied, and the topics that have gone from the source.
+    /// The settings that cannot be copied.
     pub remarks: Vec<NotCopied>,
 }
 
@@ -224,14 +224,6 @@ fn describe(image: &Image, mirror: &Mirror, reading: &Reading) -> SyncOutcome {
         outcome.failed_topics.insert(topic.name.clone(), reason.to_owned());
     }
     outcome.remarks.extend(catalog.omitted.list());
-    for (_, link) in image.mirrored_topics(mirror.id) {
-        let name = &*link.source_name;
-        let is_listed = catalog.topics.contains_key(name) || catalog.unreadable.contains_key(name);
-        if link.phase == MirrorPhase::Copying && !is_listed {
-            let reason = "the source has deleted the topic, or hides it from the mirror's user; the copy stays";
-            outcome.remarks.push(NotCopied::note(&format!("the deletion of topic {name}"), reason));
-        }
-    }
     outcome
 }
 
