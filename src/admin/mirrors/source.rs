@@ -4,23 +4,20 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use tokio::time::timeout;
 use tonic::Status;
 
 use crate::admin::findings::ClusterState;
 use crate::admin::handle::JoinedNode;
 use crate::admin::mirror_status::add_known;
 use crate::base::World;
-use crate::base::error::HintedError;
 use crate::base::quote::excerpt;
 use crate::broker::Broker;
 use crate::config::{Origin, key};
 use crate::grpc::admin::{MirrorSettings, MirrorSurvey, SourceLogin, SurveyedTopic, UncopiedResource};
 use crate::grpc::join_hints;
-use crate::grpc::limits::MIRROR_SURVEY_TIMEOUT;
 use crate::metadata::Image;
 use crate::metadata::mirrors::{ClientProperties, MirrorSpec};
-use crate::server::mirror::{self, NameMatcher, Survey};
+use crate::server::mirror::{self, NameMatcher, Survey, SurveyError};
 
 /// The most addresses, or patterns of one kind, and the length of each. They are used before the controller sees them.
 const MAX_LIST_ITEMS: usize = 100;
@@ -119,9 +116,11 @@ pub(super) async fn survey(
     let world = world.clone();
     let spec = spec.clone();
     let run = move || async move {
-        let result = timeout(MIRROR_SURVEY_TIMEOUT, Box::pin(mirror::survey(&world, &image, &spec))).await;
-        let result = result.unwrap_or_else(|_| Err(HintedError::new("the source did not respond in time")));
-        result.map(to_message).map_err(|error| Status::failed_precondition(error.to_string()))
+        match Box::pin(mirror::survey(&world, &image, &spec)).await {
+            Ok(survey) => Ok(to_message(survey)),
+            Err(SurveyError::NoResponse(error)) => Err(Status::unavailable(error.to_string())),
+            Err(SurveyError::Refused(error)) => Err(Status::failed_precondition(error.to_string())),
+        }
     };
     let survey = node.mirror_reactor.call(run).await?;
     if let Some(expected) = expected_cluster.filter(|expected| *expected != survey.source_cluster_id) {

@@ -178,7 +178,9 @@ fn describe_wait(view: &StatusView) -> String {
         _ if status.state == "promoting" => "waiting for the promotion to finish".to_owned(),
         _ if status.lacks_topics => "a topic cannot be copied; see `dohle mirror status` for the reason".to_owned(),
         (Some(obstacle), Some(0)) => format!("the group offsets are held back: {}", printable(obstacle)),
-        (None, Some(0)) => "waiting for the group offsets".to_owned(),
+        (None, Some(0)) => "waiting for the group offsets from the source".to_owned(),
+        // A source that has frozen causes no error until a request to it times out.
+        (_, None) => format!("the lag is {}; waiting for the source or a broker here to respond", describe_lag(status)),
         _ => describe_progress(view).unwrap_or_else(|| format!("the lag is {}", describe_lag(status))),
     }
 }
@@ -404,6 +406,15 @@ mod tests {
         let error = format!("{:?}", check_mark_can_end(&status));
         assert!(error.contains("describe --cluster") && !error.contains("--exclude-groups"), "{error}");
         assert!(format_problems(&status)[0].contains("any hidden group"), "the status should list them");
+    }
+
+    #[test]
+    fn a_wait_names_a_silent_source_before_any_request_has_failed() {
+        for (lag_records, unknown_partitions) in [(Some(0), 0), (None, 0), (None, 2)] {
+            let status = MirrorStatus { lag_records, unknown_partitions, ..caught_up() };
+            let line = describe_wait(&StatusView { status, remaining_ms: None });
+            assert!(line.contains("the source"), "{line}");
+        }
     }
 
     #[test]

@@ -83,4 +83,4 @@ pub(crate) use peer_service::create_peer_service;
 pub use peers::{PartitionCopy, call_peer, cluster_id_bytes};
 pub use service::MirrorService;
 pub(crate) use service::MirrorStarter;
-pub use survey::{NameMatcher, NotCopied, Survey, SurveyedTopic, survey};
+pub use survey::{NameMatcher, NotCopied, Survey, SurveyError, SurveyedTopic, survey};

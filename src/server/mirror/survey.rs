@@ -23,7 +23,7 @@ use crate::base::World;
 use crate::base::counts::count_of;
 use crate::base::error::HintedError;
 use crate::base::ids::{NodeId, TopicId};
-use crate::client::{BrokerConnection, KafkaCluster};
+use crate::client::{BrokerConnection, ClientError, KafkaCluster};
 pub use crate::coordinator::name_matcher::NameMatcher;
 use crate::kafka_wire::messages::api_versions::ApiVersionsRequest;
 use crate::kafka_wire::messages::describe_client_quotas::DescribeClientQuotasRequest;
@@ -81,27 +81,54 @@ pub struct SurveyedTopic {
     pub exists_here: bool,
 }
 
-/// Surveys the source that `spec` names. Fails if it cannot be reached, is too old, is this cluster, or may hide groups
-/// that the mirror selects.
-pub async fn survey(world: &World, image: &Image, spec: &MirrorSpec) -> Result<Survey, HintedError> {
-    let result = timeout(SURVEY_TIMEOUT, Box::pin(survey_source(world, image, spec))).await;
-    result.map_err(|_| HintedError::new("timed out listing what the source has"))?
+/// The reason why a survey has failed.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum SurveyError {
+    /// The source did not respond, so the same survey may succeed later.
+    NoResponse(HintedError),
+    /// The source cannot be mirrored with these settings.
+    Refused(HintedError),
 }
 
-async fn survey_source(world: &World, image: &Image, spec: &MirrorSpec) -> Result<Survey, HintedError> {
+impl From<HintedError> for SurveyError {
+    fn from(error: HintedError) -> Self {
+        Self::Refused(error)
+    }
+}
+
+impl From<ClientError> for SurveyError {
+    fn from(error: ClientError) -> Self {
+        let is_silent = matches!(error, ClientError::TimedOut { .. } | ClientError::Unreachable { .. });
+
+        // A listener that expects another protocol, or a client certificate, closes the connection without a reason.
+        let hint = "check the address, and that --source-config has the source's security.protocol, its CA, and a \
+                    valid password or client certificate";
+        let error = HintedError::from(error).or_hint(hint);
+        if is_silent { Self::NoResponse(error.with_context("cannot reach the source")) } else { Self::Refused(error) }
+    }
+}
+
+/// Surveys the source that `spec` names. Fails if it cannot be reached, is too old, is this cluster, or may hide groups
+/// that the mirror selects.
+pub async fn survey(world: &World, image: &Image, spec: &MirrorSpec) -> Result<Survey, SurveyError> {
+    let result = timeout(SURVEY_TIMEOUT, Box::pin(survey_source(world, image, spec))).await;
+    result.map_err(|_| SurveyError::NoResponse(HintedError::new("timed out listing what the source has")))?
+}
+
+async fn survey_source(world: &World, image: &Image, spec: &MirrorSpec) -> Result<Survey, SurveyError> {
     let topic_matcher = NameMatcher::new(&spec.topics)?;
     let group_matcher = NameMatcher::new(&spec.groups)?;
     let source = connect(world, spec)?;
-    // A listener that expects another protocol, or a client certificate, closes the connection without a clear reason.
-    let hint = "check the address, and that --source-config has the source's security.protocol, its CA, and a valid \
-                password or client certificate";
-    let brokers = list_brokers(&source).await.map_err(|error| error.or_hint(hint))?;
-    let (_, connection) = dial_any(&source, &brokers).await?;
+
+    // The first request keeps the client's error, which shows whether the source is silent or refuses the login.
+    source.refresh(&[]).await?;
+    let brokers = list_brokers(&source).await?;
+    let (_, connection) = dial_any(&source, &brokers).await.map_err(SurveyError::NoResponse)?;
     check_version(&connection).await?;
     let catalog = read_catalog(&connection, &|name: &str| topic_matcher.matches(name)).await?;
     if image.cluster().id.is_some_and(|id| id.to_string() == catalog.cluster_id) {
         let error = HintedError::new("the source has the cluster id of this cluster");
-        return Err(error.with_hint("give the address of a broker of the other cluster"));
+        return Err(error.with_hint("give the address of a broker of the other cluster").into());
     }
     if !spec.groups.excludes_everything() {
         Box::pin(check_group_list(&source, &brokers)).await?;

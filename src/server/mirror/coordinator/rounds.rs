@@ -234,7 +234,8 @@ impl Rounds {
         };
         self.source = Some(source.clone());
         let found = timeout(STEP_TIMEOUT, Box::pin(read_cluster_id(&source))).await;
-        let found = found.map_err(|_| HintedError::new("timed out connecting to the source"))??;
+        let found = found.map_err(|_| HintedError::new("timed out connecting to the source"))?;
+        let found = found.map_err(|error| error.with_context("cannot reach the source"))?;
         if let Err(error) = check_cluster_id(&self.mirror, &found) {
             self.source = None;
             return Err(error);

@@ -148,7 +148,8 @@ fn check_login(kafka: &Cluster, login: &Login<'_>, secrets: &Secrets) {
 
     // The commands are repeated, because a busy JVM can need longer for a login than the node waits.
     let try_wrong_login = || create(&login.wrong_properties, "");
-    let is_decided = |outcome: &Outcome| has_succeeded(outcome) || outcome.err.contains(login.error);
+    let is_refused = |outcome: &Outcome| outcome.code == Some(5) && outcome.err.contains(login.error);
+    let is_decided = |outcome: &Outcome| has_succeeded(outcome) || is_refused(outcome);
     poll_until("the wrong login is refused", try_wrong_login, is_decided).assert_fails(5, login.error);
 
     // Kafka reports no error for the groups and transactional ids that the user may not describe, but omits them.

@@ -1,6 +1,7 @@
 //! Tests of a Dohle cluster that mirrors another one, and of each kind of promotion.
 
 use std::fs;
+use std::net::TcpListener;
 use std::process::Command;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread;
@@ -50,6 +51,11 @@ fn register_when_ready(cluster: &Cluster, subject: &str, avro_type: &str) -> Str
 
 /// Creates the mirror, and checks what it copies from a source that already has records.
 fn check_first_copy(source: &Cluster, target: &Cluster) {
+    // The kernel accepts the connections to this listener, but nothing responds on them.
+    let frozen = TcpListener::bind("127.0.0.1:0").unwrap();
+    let outcome = run_mirror(target, "create", &format!("--from {} --dry-run", frozen.local_addr().unwrap()));
+    outcome.assert_fails(3, "cannot reach the source");
+
     let options = format!("--from {} --exclude-topics {PRIVATE}", source.bootstrap());
     let plan = run_mirror(target, "create", &format!("{options} --dry-run")).ok();
     assert!(plan.contains(ORDERS) && !plan.contains(PRIVATE), "{plan}");
