@@ -23,19 +23,19 @@ pub(crate) enum StrayCommand {
     #[command(after_help = "\
 First start every broker that held the topic. The most complete replica of each partition becomes its leader.
 Retention is unlimited unless you set it with --config.
-Replicas do not record how many partitions their topic had, so pass --partitions to detect that some are missing.
-An internal topic needs it unless it has the number that this cluster is configured with.
+Replicas do not record how many partitions their topic had, so you must state that number with --partitions.
+Only an internal topic that has the number that this cluster is configured with needs none.
 
 Examples:
   dohle stray adopt 4L6g3nShT-eMCtK--X86sw --partitions 12
-  dohle stray adopt 4L6g3nShT-eMCtK--X86sw --name orders-old --config cleanup.policy=compact")]
+  dohle stray adopt 4L6g3nShT-eMCtK--X86sw --partitions 12 --name orders-old --config cleanup.policy=compact")]
     Adopt {
         /// Id of the topic, as shown by `dohle stray list`
         topic_id: TopicId,
         /// Name of the recreated topic [default: its previous name]
         #[arg(long)]
         name: Option<String>,
-        /// Refuse the adoption unless the topic gets exactly this many partitions
+        /// Number of partitions that the topic had; the adoption is refused if it finds another
         #[arg(long, value_name = "N")]
         partitions: Option<u32>,
         /// Set a topic configuration property (repeatable)
@@ -80,15 +80,7 @@ pub(super) async fn run(
                 AdoptStraysRequest { topic_id, name, configs, allow_deleted_records, partitions, validate_only };
             let topic = admin.call(client.adopt(request)).await?;
             if !validate_only {
-                let count = topic_views::count_partitions(&topic);
-                let is_internal = topic.summary.as_ref().is_some_and(|summary| summary.is_internal);
                 topic_views::measure_and_print(topic, admin, output, console).await;
-                if partitions.is_none() && !is_internal && output == Output::Table {
-                    console.eprintln(&format!(
-                        "warning: the topic has {count} partition(s). If it had more, keys now map to other \
-                         partitions: supply the missing ones and adopt it again before you start its producers"
-                    ));
-                }
                 return Ok(String::new());
             }
             Ok(render(&topic.summary.unwrap_or_default(), output, |topic| {

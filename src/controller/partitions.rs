@@ -81,8 +81,8 @@ pub(super) fn expand(draft: &mut Draft<'_>, request: &NewPartitions) -> Result<(
     };
     if let Some(holder) = draft.image().nodes().iter().find(has_strays) {
         return Err(RejectionCode::InvalidPartitions.because(format!(
-            "node {} has stray replicas of additional partitions of {name}: run `dohle stray adopt {id}` to \
-             restore them",
+            "node {} has stray replicas of additional partitions of {name}: run `dohle stray adopt {id}` with \
+             --partitions to restore them",
             holder.id
         )));
     }

@@ -33,7 +33,7 @@ pub struct AdoptStrays {
     pub configs: Vec<(String, String)>,
     /// Whether to adopt logs whose start offset is unknown, although deleted records may become readable again.
     pub allow_deleted_records: bool,
-    /// The number of partitions that the topic must have after the adoption.
+    /// The number of partitions that the topic must have after the adoption. Only an internal topic has a default.
     pub partitions: Option<u32>,
 }
 
@@ -107,10 +107,11 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     Ok(())
 }
 
-/// Fails if a topic with `current` partitions would not have the expected number once `added` more are adopted.
+/// Fails unless a topic with `current` partitions has the number that the operator expects once `added` more are
+/// adopted. The request states that number, or else the configuration does for a new internal topic.
 ///
 /// A log does not record how many partitions its topic had, so nothing else shows that the highest ones are missing.
-/// The count decides which partition has a key, so with a wrong one, coordinators would not find their stored state.
+/// The count decides which partition has a key, so with a wrong one, clients and coordinators look in other partitions.
 fn check_partition_count(
     draft: &Draft<'_>,
     request: &AdoptStrays,
@@ -123,6 +124,10 @@ fn check_partition_count(
         (Some(expected), _) if expected as usize != total => format!(
             "topic {name} would have {total} partition(s) instead of {expected}: check that `dohle stray list` shows \
              every partition that it had"
+        ),
+        (None, None) => format!(
+            "found {added} stray partition(s), so topic {name} would have {total}, but its highest ones may be \
+             missing, and keys would then map to other partitions: pass the number that it had with --partitions"
         ),
         (None, Some(_)) if current > 0 => format!(
             "topic {name} would have {total} partition(s) instead of {current}, so its coordinators would not find \

@@ -139,7 +139,9 @@ fn replicas_survive_the_loss_of_all_metadata_and_can_be_adopted_or_purged() {
 
     // Simulate an application that recreates the topic before the stray replicas are adopted.
     create_and_fill(&cluster, "orders");
-    json(&cluster, 1, &format!("stray adopt {} --name old-orders", id_of("orders")));
+    let adopt = format!("stray adopt {} --name old-orders", id_of("orders"));
+    wait_for_output(&cluster, 1, &adopt, 5, "found 1 stray partition(s)");
+    json(&cluster, 1, &format!("{adopt} --partitions 1"));
     assert_healthy(&cluster);
     append(&cluster, "old-orders", 1);
     assert_eq!((end_offset(&cluster, "old-orders"), end_offset(&cluster, "orders")), (RECORDS + 1, RECORDS));
@@ -172,7 +174,7 @@ fn send_sequences(cluster: &Cluster, sequences: &[i32], timestamp: WallMillis, v
 /// Clones a cluster of one node, creates `topic` in the clone and calls `fill`. The original then adopts that log.
 pub fn adopt_from_clone(original: &mut Cluster, topic: &str, fill: impl FnOnce(&Cluster)) {
     let topic_id = copy_from_clone(original, topic, fill);
-    json(original, 1, &format!("stray adopt {topic_id} --allow-deleted-records"));
+    json(original, 1, &format!("stray adopt {topic_id} --partitions 1 --allow-deleted-records"));
 }
 
 /// Like [`adopt_from_clone`], but leaves the log a stray, and returns its topic id.
@@ -397,7 +399,7 @@ fn a_backup_restores_topics_with_their_settings_and_later_records() {
     let after = json(&cluster, 1, "topic describe orders");
     assert!(before["configs"] == after["configs"] && !after["configs"].is_null(), "{before} became {after}");
     assert_eq!(end_offset(&cluster, "orders"), 2 * RECORDS);
-    json(&cluster, 1, &format!("stray adopt {}", status["strays"][0]["topic_id"].as_str().unwrap()));
+    json(&cluster, 1, &format!("stray adopt {} --partitions 1", status["strays"][0]["topic_id"].as_str().unwrap()));
     assert_eq!(end_offset(&cluster, "later"), RECORDS);
 }
 

@@ -87,7 +87,7 @@ fn adopt_partition(site: &mut Site) {
         name: None,
         configs: Vec::new(),
         allow_deleted_records: false,
-        partitions: None,
+        partitions: Some(3),
     };
     site.world.run_ok(Command::AdoptStrays(adoption));
 }

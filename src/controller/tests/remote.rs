@@ -615,7 +615,7 @@ fn remote_records_that_a_leader_has_found_switch_tiering_on_and_do_not_expire() 
     let node = NodeId(1);
     site.world.run_ok(Command::ReportStrays { node, epoch: site.world.epoch(node), strays });
     let adoption =
-        AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false, partitions: None };
+        AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false, partitions: Some(3) };
     site.world.run_ok(Command::AdoptStrays(adoption));
 
     let leader_epoch = site.world.image.topics().get(topic).unwrap().partition(index).unwrap().state.leader_epoch;
@@ -664,7 +664,7 @@ fn an_adopted_stray_looks_for_its_objects_and_a_purged_one_loses_them() {
             name: None,
             configs,
             allow_deleted_records: false,
-            partitions: None,
+            partitions: Some(1),
         })
     };
     site.report_stray(adopted);
@@ -694,7 +694,7 @@ fn a_stray_that_may_have_remote_records_is_not_adopted_without_a_decision_about_
         site.report_stray_with_starts(topic, BTreeMap::from([(FIRST, Offset(50))]));
         let configs = to_owned(&settings);
         let adoption =
-            AdoptStrays { topic, name: Some(name.to_owned()), configs, allow_deleted_records: true, partitions: None };
+            AdoptStrays { topic, name: Some(name.to_owned()), configs, allow_deleted_records: true, partitions: Some(1) };
         let result = site.run(&Command::AdoptStrays(adoption));
         assert_eq!(result.map(|_| site.log(topic)), expected, "{name} with {settings:?}");
     }

@@ -106,7 +106,7 @@ fn full_metadata_does_not_refuse_to_adopt_strays() {
     let epoch = world.epoch(node);
     world.run_ok(Command::ReportStrays { node, epoch, strays });
     let adoption =
-        AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false, partitions: None };
+        AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false, partitions: Some(1) };
     world.run_ok(Command::AdoptStrays(adoption));
     assert!(world.image.topics().get(topic).is_some());
 }

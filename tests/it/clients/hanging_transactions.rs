@@ -161,7 +161,7 @@ fn bootstrap_again(cluster: &mut Cluster) {
 fn adopt(cluster: &Cluster, topic: &str) {
     let find = || json_at(cluster.admin(1), "stray list").as_array()?.iter().find(|it| it["name"] == topic).cloned();
     let stray = poll_until("the stray is reported", find, Option::is_some).unwrap();
-    let options = if topic == TOPIC { " --config remote.storage.enable=false" } else { "" };
+    let options = if topic == TOPIC { " --partitions 1 --config remote.storage.enable=false" } else { "" };
     json(cluster, 1, &format!("stray adopt {}{options}", stray["topic_id"].as_str().unwrap()));
 }
 
@@ -776,8 +776,7 @@ fn an_adopted_topic_gets_the_marker_of_a_transaction_that_ended_while_it_was_a_s
     json(&cluster, 1, "transaction abort billing --yes");
     let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
     let strays = poll_until("the stray is reported", || json_at(cluster.admin(1), "stray list"), is_listed);
-    let (code, output) = dohle(&cluster, 1, &format!("stray adopt {}", strays[0]["topic_id"].as_str().unwrap()));
-    assert_eq!(code, Some(0), "{output}");
+    json(&cluster, 1, &format!("stray adopt {} --partitions 1", strays[0]["topic_id"].as_str().unwrap()));
 
     // The coordinator sends the marker that it has kept. It does not wait for the leader's query.
     produce_numbers(&cluster.client(), TOPIC, 0..1);

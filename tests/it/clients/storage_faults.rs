@@ -678,7 +678,7 @@ fn stray_is_not_adopted_while_a_failed_disk_may_hold_a_better_copy() {
     cluster.restart(1);
     let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
     let strays = poll_until("the stray is reported", || json_at(cluster.admin(1), "stray list"), is_listed);
-    let adopt = format!("stray adopt {}", strays[0]["topic_id"].as_str().unwrap());
+    let adopt = format!("stray adopt {} --partitions 1", strays[0]["topic_id"].as_str().unwrap());
     let (code, output) = dohle(&cluster, 1, &adopt);
     assert!(code != Some(0) && output.contains("second of node 1 has failed"), "{output}");
 
@@ -703,7 +703,7 @@ fn log_without_a_manifest_can_be_adopted_under_another_name() {
     cluster.restart(1);
     let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
     let strays = poll_until("the stray is reported", || json_at(cluster.admin(1), "stray list"), is_listed);
-    json(&cluster, 1, &format!("stray adopt {} --name {TOPIC}", strays[0]["topic_id"].as_str().unwrap()));
+    json(&cluster, 1, &format!("stray adopt {} --partitions 1 --name {TOPIC}", strays[0]["topic_id"].as_str().unwrap()));
     assert_records(&cluster, 10);
 }
 

@@ -211,17 +211,19 @@ fn old_backup_is_restored(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.hosts.is_supervised = true;
     cluster.start_all(0..cluster.size)?;
     cluster.wait_until_healthy()?;
-    for name in [TOPIC, "later"] {
-        adopt(cluster, topic_id(&before, name)?)?;
+    for (name, count) in [(TOPIC, PARTITIONS + 1), ("later", 1)] {
+        adopt(cluster, topic_id(&before, name)?, count)?;
     }
     check_counters(&before, &cluster.image())?;
     cluster.write(TOPIC, PARTITIONS + 1)
 }
 
-fn adopt(cluster: &mut TestCluster<'_>, topic: TopicId) -> Outcome {
+fn adopt(cluster: &mut TestCluster<'_>, topic: TopicId, count: i32) -> Outcome {
+    let partitions = Some(count.unsigned_abs());
+
     // A crash can leave a log with neither a complete manifest nor an epoch file to confirm its start offset.
     let adoption =
-        AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: true, partitions: None };
+        AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: true, partitions };
     cluster.submit(Command::AdoptStrays(adoption))?;
     cluster.hosts.advance(Duration::from_millis(200))?;
     cluster.wait_until_healthy()
@@ -253,7 +255,7 @@ fn all_metadata_is_lost(cluster: &mut TestCluster<'_>) -> Outcome {
     (0..VOTERS).for_each(|index| cluster.delete(index, &METADATA_FILES));
     cluster.start_all(0..VOTERS)?;
     cluster.wait_until_healthy()?;
-    adopt(cluster, topic)?;
+    adopt(cluster, topic, PARTITIONS)?;
     cluster.write(TOPIC, PARTITIONS)
 }
 

@@ -456,7 +456,7 @@ impl TestTopic<'_> {
             name: Some(NAME.to_owned()),
             configs: configs.collect(),
             allow_deleted_records: true,
-            partitions: None,
+            partitions: Some(1),
         };
         self.submit(Command::AdoptStrays(adoption)).await?;
         if is_purged && self.cluster.phase() != Phase::Done {

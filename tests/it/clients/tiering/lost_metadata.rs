@@ -94,7 +94,7 @@ fn a_new_cluster_adopts_a_tiered_topic_only_if_its_remote_records_are_given_up()
     let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
     let strays = poll_until("the stray is reported", || json_at(cluster.admin(1), "stray list"), is_listed);
     let id = strays[0]["topic_id"].as_str().unwrap();
-    let adopt = |is_tiered: bool| format!("stray adopt {id} --config remote.storage.enable={is_tiered}");
+    let adopt = |is_tiered: bool| format!("stray adopt {id} --partitions 1 --config remote.storage.enable={is_tiered}");
     let is_decided = |(code, output): &(Option<i32>, String)| *code == Some(0) || output.contains("has no objects");
     let (code, output) = poll_until("the adoption is decided", || dohle(&cluster, 1, &adopt(true)), is_decided);
     assert_ne!(code, Some(0), "{output}");
