@@ -1,12 +1,16 @@
-//! Tests the adoption of a `__transaction_state` that a clone of the cluster has written.
+//! Tests the transaction coordinator after the adoption of a log that a clone of the cluster has written.
 
 use dohle::kafka_wire::ErrorCode;
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 
-use super::transactions::txn_producer;
-use crate::accidents::copy_from_clone;
+use super::hanging_transactions::{
+    TOPIC, TRANSACTION_STATE, abort_when_reported, add_partition, before_last_batch, end_request, init_billing,
+    send_late_batch, wait_for_state,
+};
+use super::transactions::{produce_numbers, read_committed_through, txn_producer};
+use crate::accidents::{adopt_from_clone, copy_from_clone};
 use crate::cluster::Cluster;
-use crate::health::{json, wait_for_output};
+use crate::health::{dohle, json, wait_for_output};
 use crate::kafka_api::wire::WireClient;
 use crate::process::poll_until;
 
@@ -42,4 +46,39 @@ fn a_new_producer_does_not_get_an_id_from_the_adopted_transaction_log_of_a_clone
     init_idempotent(&cluster);
     json(&cluster, 1, &format!("{adopt} --partitions 1"));
     assert_ne!(init_transactional(&cluster, "shipping"), adopted_id);
+}
+
+#[test]
+fn a_commit_that_is_repeated_after_a_loss_does_not_end_the_transaction_of_a_clone() {
+    let mut cluster = Cluster::start(1, &[]);
+    let producer_id = init_billing(&cluster);
+    adopt_from_clone(&mut cluster, TOPIC, |clone| {
+        let mut wire = WireClient::connect(clone.kafka(1));
+        add_partition(&mut wire, producer_id);
+        let write = || send_late_batch(&mut wire, producer_id, 0);
+        poll_until("the batch is acknowledged", write, |code| *code == ErrorCode::None);
+    });
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("backup").display().to_string();
+    json(&cluster, 1, &format!("metadata backup {backup}"));
+
+    // The local transaction has the same producer id and epoch, and is committed with an epoch bump.
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    add_partition(&mut wire, producer_id);
+    assert_eq!(wire.call(5, &end_request(producer_id, true)).error_code, ErrorCode::None);
+    wait_for_state(&cluster, "billing", "CompleteCommit");
+
+    // The recovery makes the producer outdated, and its coordinator sends the marker again.
+    let lose_completion = before_last_batch(&cluster, TRANSACTION_STATE);
+    cluster.kill(1);
+    lose_completion();
+    let data = cluster.data_directory(1).display().to_string();
+    let (code, output) = dohle(&cluster, 1, &format!("metadata restore {backup} --data-dir {data} --yes"));
+    assert_eq!(code, Some(0), "{output}");
+    cluster.restart(1);
+    wait_for_state(&cluster, "billing", "CompleteCommit");
+
+    abort_when_reported(&mut cluster);
+    produce_numbers(&cluster.client(), TOPIC, 0..1);
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), ["0"]);
 }

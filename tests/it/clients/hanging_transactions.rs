@@ -33,10 +33,10 @@ use crate::health::{dohle, json, json_at, wait_for_output};
 use crate::kafka_api::wire::{WireClient, now, produce_request};
 use crate::process::{TIMEOUT, http_text, poll_until};
 
-const TOPIC: &str = "payments";
-const TRANSACTION_STATE: &str = "__transaction_state";
+pub(super) const TOPIC: &str = "payments";
+pub(super) const TRANSACTION_STATE: &str = "__transaction_state";
 
-fn wait_for_state(cluster: &Cluster, id: &str, state: &str) {
+pub(super) fn wait_for_state(cluster: &Cluster, id: &str, state: &str) {
     let describe = || json_at(cluster.admin(1), &format!("transaction describe {id}"));
     poll_until(state, describe, |transaction| transaction["state"] == state);
 }
@@ -209,7 +209,7 @@ fn assert_fenced(producer: &TxnProducer) {
 }
 
 /// Waits until the node reports a transaction with an unknown outcome, and aborts it as an operator would.
-fn abort_when_reported(cluster: &mut Cluster) {
+pub(super) fn abort_when_reported(cluster: &mut Cluster) {
     end_when_reported(cluster, "abort");
 }
 
@@ -220,7 +220,7 @@ fn end_when_reported(cluster: &mut Cluster, verb: &str) {
 }
 
 /// Returns a function that resets a topic's only written segment to what it held before its current last batch.
-fn before_last_batch(cluster: &Cluster, topic: &str) -> impl FnOnce() + use<> {
+pub(super) fn before_last_batch(cluster: &Cluster, topic: &str) -> impl FnOnce() + use<> {
     let segment_of = |index| cluster.partition_dir(1, &format!("{topic}-{index}")).join("00000000000000000000.log");
     let is_written = |path: &PathBuf| fs::metadata(path).is_ok_and(|file| file.len() > 0);
     let segment = (0..50).map(segment_of).find(is_written).unwrap();
@@ -313,18 +313,18 @@ fn an_abort_after_a_loss_does_not_hide_an_earlier_commit() {
     lose_power(&mut cluster);
     adopt_all(&mut cluster);
 
-    assert_eq!(cluster.wait_for_event(1, "transaction.hanging_ended")["outcome"], "commit");
+    end_when_reported(&mut cluster, "commit");
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "committed"), ["committed"]);
 }
 
 /// Initializes the transactional id `billing`, and returns its producer id.
-fn init_billing(cluster: &Cluster) -> i64 {
+pub(super) fn init_billing(cluster: &Cluster) -> i64 {
     drop(txn_producer(&cluster.client(), "billing").unwrap());
     json(cluster, 1, "transaction describe billing")["producer_id"].as_i64().unwrap()
 }
 
 /// Begins a transaction in the older protocol.
-fn add_partition(wire: &mut WireClient, producer_id: i64) {
+pub(super) fn add_partition(wire: &mut WireClient, producer_id: i64) {
     let topic = AddPartitionsToTxnTopic { name: TOPIC.into(), partitions: vec![0], ..Default::default() };
     let request = AddPartitionsToTxnRequest {
         v3_and_below_transactional_id: "billing".into(),
@@ -336,7 +336,7 @@ fn add_partition(wire: &mut WireClient, producer_id: i64) {
     poll_until("the partition is added", add, |code| *code == ErrorCode::None);
 }
 
-fn end_request(producer_id: i64, committed: bool) -> EndTxnRequest {
+pub(super) fn end_request(producer_id: i64, committed: bool) -> EndTxnRequest {
     EndTxnRequest { transactional_id: "billing".into(), producer_id, committed, ..Default::default() }
 }
 
@@ -612,7 +612,7 @@ fn after_an_unclean_election_batches_are_verified_even_without_verification() {
 }
 
 /// Sends a transactional batch without adding its partition to a transaction.
-fn send_late_batch(wire: &mut WireClient, producer_id: i64, sequence: i32) -> ErrorCode {
+pub(super) fn send_late_batch(wire: &mut WireClient, producer_id: i64, sequence: i32) -> ErrorCode {
     send_batch(wire, producer_id, sequence).0
 }
 

@@ -407,18 +407,34 @@ fn a_coordinator_decides_nothing_about_producers_and_epochs_that_it_does_not_kno
 }
 
 #[test]
-fn an_adopted_transaction_can_belong_only_to_an_outdated_producer() {
-    let mut shard = TestShard::new();
-    let current = shard.new_producer();
-    let adopted = OpenTransaction { is_adopted: true, ..in_doubt(current, at(1, 15)) };
-    assert_eq!(check(&mut shard, adopted), UNKNOWN);
-    shard.add(current, &[0]).unwrap();
-    assert_eq!(check(&mut shard, adopted), UNKNOWN);
-    shard.end(current, true).unwrap();
-    store_marker(&mut shard, at(1, 20));
-    shard.write_markers();
-    assert_eq!(check(&mut shard, adopted), UNKNOWN);
+fn no_commit_is_reported_for_an_adopted_transaction() {
+    // The leader leaves the marker out if it has refused the producer's batch because of a clone's open transaction.
+    // A marker that was stored proves no more, because the log that stored it need not be the adopted one.
+    for position in [MarkerPosition::LeftOut(at(2, 15)), MarkerPosition::Stored(at(1, 20))] {
+        for version in [3, 5] {
+            let mut shard = TestShard::new();
+            let current = shard.new_producer();
+            let adopted = OpenTransaction { is_adopted: true, ..in_doubt(current, at(1, 15)) };
+            assert_eq!(check(&mut shard, adopted), UNKNOWN);
+            shard.send_add(version, ID, current, &[0], false);
+            assert_eq!(check(&mut shard, adopted), UNKNOWN);
+            shard.send_end(version, ID, current, true);
+            report_marker(&mut shard, position);
+            shard.write_markers();
+            assert_eq!(check(&mut shard, adopted), UNKNOWN);
 
+            shard.lose_records_after(usize::MAX);
+            assert_eq!(check(&mut shard, adopted), UNKNOWN, "version {version}, with the marker {position:?}");
+        }
+    }
+}
+
+#[test]
+fn an_adopted_transaction_awaits_the_abort_of_an_outdated_producer() {
+    let mut shard = TestShard::new();
+    let old = shard.new_producer();
+    shard.add(old, &[0]).unwrap();
     shard.lose_records_after(usize::MAX);
-    assert_eq!(check(&mut shard, adopted), "commit in epoch 1");
+    let adopted = OpenTransaction { is_adopted: true, ..in_doubt(old, at(1, 15)) };
+    assert_eq!(check(&mut shard, adopted), "Pending");
 }

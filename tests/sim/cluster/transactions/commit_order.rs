@@ -48,8 +48,16 @@ struct Decision {
 struct Prepared {
     decision: Decision,
     partitions: Vec<TopicPartition>,
-    /// For a commit in the older protocol, the leader epoch of its first Prepare record.
-    older_commit_epoch: Option<LeaderEpoch>,
+    /// The leader epoch of its first Prepare record.
+    first_epoch: LeaderEpoch,
+    is_older_protocol: bool,
+}
+
+/// A commit whose markers had not all been written before an unclean election or a recovery.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct InterruptedCommit {
+    pub producer: ProducerId,
+    pub is_older_protocol: bool,
 }
 
 /// The read position in one partition.
@@ -72,11 +80,10 @@ pub struct CommitOrder {
     prepared: BTreeMap<Text, Prepared>,
     /// The markers of commits that a recovery interrupted, which the operator must write (`operator.rs`).
     left_to_operator: BTreeSet<(Decision, TopicPartition)>,
-    /// For each transactional id, the producers whose commits in the older protocol have deferred markers, and the
-    /// leader epoch of the record that lists them.
-    deferred_commits: BTreeMap<Text, (Vec<ProducerId>, LeaderEpoch)>,
-    /// The producers of interrupted commits that the operator has not been given yet.
-    pub newly_interrupted: Vec<ProducerId>,
+    /// For each transactional id, the commits with deferred markers, and the leader epoch of the record with them.
+    deferred_commits: BTreeMap<Text, (Vec<InterruptedCommit>, LeaderEpoch)>,
+    /// The interrupted commits that the operator has not been given yet.
+    pub newly_interrupted: Vec<InterruptedCommit>,
     /// A node that was sent a transaction marker by another node in the last simulation step.
     pub marker_recipient: Option<usize>,
 }
@@ -129,11 +136,14 @@ impl CommitOrder {
     /// Checks that all markers of a prepared transaction are committed. Call this when the transaction's Complete
     /// record commits.
     fn check_completion(&mut self, id: &Text, unclean_epoch: Option<LeaderEpoch>) -> Option<String> {
-        let Prepared { decision, partitions, older_commit_epoch } = self.prepared.remove(id)?;
-        if older_commit_epoch.is_some() && older_commit_epoch < unclean_epoch {
+        let Prepared { decision, partitions, first_epoch, is_older_protocol } = self.prepared.remove(id)?;
+        let is_interrupted = decision.is_commit && Some(first_epoch) < unclean_epoch;
+        if is_interrupted {
+            self.newly_interrupted.push(InterruptedCommit { producer: decision.producer, is_older_protocol });
+        }
+        if is_interrupted && is_older_protocol {
             let checked = partitions.into_iter().filter(|partition| self.cursors.contains_key(partition));
             self.left_to_operator.extend(checked.map(|partition| (decision, partition)));
-            self.newly_interrupted.push(decision.producer);
             return None;
         }
         let (topic, index) = partitions.into_iter().find(|partition| {
@@ -151,14 +161,16 @@ impl CommitOrder {
         epoch: LeaderEpoch,
         unclean_epoch: Option<LeaderEpoch>,
     ) {
-        if let Some((producers, deferred_in)) = self.deferred_commits.remove(id)
+        if let Some((commits, deferred_in)) = self.deferred_commits.remove(id)
             && Some(deferred_in) < unclean_epoch
         {
-            self.newly_interrupted.extend(producers);
+            self.newly_interrupted.extend(commits);
         }
-        let commits = value.deferred_markers.iter().filter(|it| it.is_commit && it.transaction_version < 2);
-        let producers = commits.map(|it| ProducerId(it.producer_id)).collect();
-        self.deferred_commits.insert(id.clone(), (producers, epoch));
+        let commits = value.deferred_markers.iter().filter(|it| it.is_commit).map(|it| InterruptedCommit {
+            producer: ProducerId(it.producer_id),
+            is_older_protocol: it.transaction_version < 2,
+        });
+        self.deferred_commits.insert(id.clone(), (commits.collect(), epoch));
     }
 
     /// Stores the commit or abort decision of a Prepare record. Ignores other records of the transaction log.
@@ -178,9 +190,9 @@ impl CommitOrder {
         let leader = |(topic, index): &TopicPartition| image.topics().named(topic)?.partition(*index)?.state.leader;
         self.marker_recipient = partitions.iter().filter_map(leader).find(|it| Some(*it) != leader(log)).map(host_of);
         self.decisions.insert(decision);
-        let first_epoch = self.prepared.get(&id).and_then(|prepared| prepared.older_commit_epoch).unwrap_or(epoch);
-        let older_commit_epoch = (decision.is_commit && value.client_transaction_version < 2).then_some(first_epoch);
-        self.prepared.insert(id, Prepared { decision, partitions, older_commit_epoch });
+        let first_epoch = self.prepared.get(&id).map_or(epoch, |prepared| prepared.first_epoch);
+        let is_older_protocol = value.client_transaction_version < 2;
+        self.prepared.insert(id, Prepared { decision, partitions, first_epoch, is_older_protocol });
     }
 
     /// Returns the batches of a topic that were committed since the last call.

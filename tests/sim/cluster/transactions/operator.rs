@@ -1,7 +1,7 @@
 //! An operator who completes the commits that a recovery has interrupted, as `dohle transaction commit` does.
 //!
-//! Only a commit in the older protocol can need that. The operator leaves every other transaction alone, so that a run
-//! fails if the cluster does not end it.
+//! Only a commit in the older protocol or in an adopted log can need that. The operator leaves every other transaction
+//! alone, so that a run fails if the cluster does not end it.
 
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use dohle::kafka_wire::messages::write_txn_markers::{
 };
 use tokio::time::sleep;
 
+use super::commit_order::InterruptedCommit;
 use crate::cluster::monitor::host_of;
 use crate::cluster::node::NodeHost;
 use crate::cluster::{Cluster, Phase};
@@ -42,8 +43,12 @@ fn markers_for(cluster: &Cluster, host: &NodeHost) -> Option<Vec<(NodeId, Writab
         for (index, assigned) in topic.partitions() {
             let Some(leader) = assigned.state.leader.filter(|leader| host_of(*leader) == host.index) else { continue };
             let Ok(partition) = node.broker.partition(topic.id, index) else { continue };
+            let is_adopted = assigned.state.adopted_end.is_some();
             for row in partition.active_producers() {
-                if row.current_txn_first_offset.0 < 0 || !interrupted.contains(&row.producer_id) {
+                let needs_operator = |commit: &InterruptedCommit| {
+                    commit.producer == row.producer_id && (commit.is_older_protocol || is_adopted)
+                };
+                if row.current_txn_first_offset.0 < 0 || !interrupted.iter().any(needs_operator) {
                     continue;
                 }
                 let (name, partition_indexes) = (Text::from_static(name), vec![index.0]);

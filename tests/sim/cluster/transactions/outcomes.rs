@@ -16,6 +16,7 @@ use bytes::{Buf, Bytes};
 use dohle::base::ids::{Offset, PartitionIndex, ProducerEpoch, ProducerId};
 use dohle::record::Record;
 
+use super::commit_order::InterruptedCommit;
 use super::OUTPUT_PARTITIONS;
 use crate::cluster::groups::Positions;
 
@@ -63,8 +64,8 @@ pub struct TxnChecker {
     busy: BTreeSet<u32>,
     processors: u32,
     pub aborted: u64,
-    /// The producers whose last commit, in the older protocol, was interrupted by an unclean election or a recovery.
-    pub interrupted_commits: BTreeSet<ProducerId>,
+    /// The commits that were interrupted by an unclean election or a recovery.
+    pub interrupted_commits: BTreeSet<InterruptedCommit>,
     /// The partition and offset of each committed output record that is not a state record.
     pub results: BTreeSet<(PartitionIndex, Offset)>,
 }
