@@ -4,9 +4,10 @@
 //! change names the claim that its sender saw, so the command of a broker that was frozen or lags behind has no effect.
 //! A function that returns `None` ignores such a command.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::remote::{Claim, Ownership, RemoteStore, UploadId};
+use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId};
 
 /// The highest number that the metadata takes from the store. A forged claim could otherwise use up all numbers, even
@@ -140,8 +141,8 @@ impl RemoteStore {
 
     /// Returns whether the numbers and tokens in a listing include a claim that beats this cluster's. That is either
     /// another cluster's, or a later one than the caller's metadata has. Only the controller knows which.
-    pub(crate) fn is_outbid(&self, claims: &[(u64, u64)]) -> bool {
-        claims.iter().any(|(number, token)| {
+    pub(crate) fn is_outbid(&self, claims: &BTreeMap<(u64, u64), WallMillis>) -> bool {
+        claims.keys().any(|(number, token)| {
             // A cluster that has verified a number has won it, so a copy that writes that number later will find out.
             let is_tie = *number == self.claim.number && *token != self.claim.token && !self.is_claim_verified;
             *number > self.claim.number || is_tie
@@ -150,8 +151,8 @@ impl RemoteStore {
 
     /// Returns whether a listing has this cluster's claim or the one before it. An old copy of the directory has the
     /// marker too, but neither of these.
-    pub(crate) fn is_listed(&self, claims: &[(u64, u64)]) -> bool {
-        let has = |claim: Claim| claims.contains(&(claim.number, claim.token));
+    pub(crate) fn is_listed(&self, claims: &BTreeMap<(u64, u64), WallMillis>) -> bool {
+        let has = |claim: Claim| claims.contains_key(&(claim.number, claim.token));
         has(self.claim) || self.previous_claim.is_some_and(has)
     }
 }

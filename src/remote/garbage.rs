@@ -17,7 +17,8 @@ pub(super) enum Part {
 /// Returns whether a missing object should exist. `store` and `log` must have been read after `owner`.
 pub(super) fn is_needed(part: Part, log: RemoteLog, store: &RemoteStore, owner: &OwnerObjects) -> bool {
     // The keeper deletes what a change has made garbage only after two further claims (T9).
-    let is_outdated = owner.claims.last().is_some_and(|(number, _)| number.saturating_sub(store.claim.number) >= 2);
+    let newest = owner.claims.keys().next_back();
+    let is_outdated = newest.is_some_and(|(number, _)| number.saturating_sub(store.claim.number) >= 2);
     let Some(segments) = log.segments.filter(|_| !is_outdated && !log.is_recovered) else { return false };
     match part {
         Part::List(version) => log.version == Some(version),
@@ -28,6 +29,7 @@ pub(super) fn is_needed(part: Part, log: RemoteLog, store: &RemoteStore, owner: 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::clock::WallMillis;
     use crate::base::ids::{MetadataIndex, NodeId};
     use crate::metadata::remote::RemoteSegments;
 
@@ -48,7 +50,8 @@ mod tests {
             ("a round is in progress", segment(50), log, 1, true),
             ("the metadata is outdated", Part::List(id(7)), log, 2, false),
         ] {
-            let owner = OwnerObjects { claims: vec![(store.claim.number + later_claims, 1)], ..Default::default() };
+            let newest = (store.claim.number + later_claims, 1);
+            let owner = OwnerObjects { claims: [(newest, WallMillis(0))].into(), ..Default::default() };
             assert_eq!(is_needed(part, log, &store, &owner), expected, "{case}");
         }
     }

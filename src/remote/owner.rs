@@ -66,9 +66,9 @@ fn parse_numbered_key(prefix: &str, key: &str) -> Option<(u64, u64)> {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct OwnerObjects {
     pub has_marker: bool,
-    /// The number and the token of each claim, in ascending order.
-    pub claims: Vec<(u64, u64)>,
-    /// The same for each conflict notice.
+    /// The number and the token of each claim, and when it was written by the clock of the store.
+    pub claims: BTreeMap<(u64, u64), WallMillis>,
+    /// The number and the token of each conflict notice, in ascending order.
     pub conflicts: Vec<(u64, u64)>,
     /// The same for each fork marker of a cluster that has lost the directory.
     pub forks: Vec<(u64, u64)>,
@@ -76,8 +76,6 @@ pub struct OwnerObjects {
     pub unproven: Vec<(u64, u64)>,
     /// The same for each takeover.
     pub takeovers: Vec<(u64, u64)>,
-    /// When each claim was written, by the clock of the store.
-    pub claim_times: BTreeMap<(u64, u64), WallMillis>,
 }
 
 impl Bucket {
@@ -86,8 +84,7 @@ impl Bucket {
         for object in self.list(OWNER_PREFIX, MAX_OWNER_OBJECTS).await? {
             owner.has_marker |= object.key == MARKER_KEY;
             if let Some(claim) = parse_numbered_key(CLAIM_PREFIX, &object.key) {
-                owner.claims.push(claim);
-                owner.claim_times.insert(claim, object.modified);
+                owner.claims.insert(claim, object.modified);
             }
             owner.conflicts.extend(parse_numbered_key(CONFLICT_PREFIX, &object.key));
             owner.forks.extend(parse_numbered_key(FORK_PREFIX, &object.key));

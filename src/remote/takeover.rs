@@ -81,7 +81,7 @@ impl Takeovers {
         let unproven = unproven.map(|(number, token)| (*number, unproven_key(*number, *token)));
         let lost = owner.forks.last().map(|(number, token)| (*number, fork_key(*number, *token)));
 
-        let has_taken_effect = |number: u64| owner.claims.iter().any(|(claim, _)| *claim >= number);
+        let has_taken_effect = |number: u64| owner.claims.keys().any(|(claim, _)| *claim >= number);
         let effective = owner.takeovers.iter().rev().filter(|(number, _)| has_taken_effect(*number));
         Self {
             effective: effective.map(|(number, token)| (*number, *token, None)).collect(),

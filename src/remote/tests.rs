@@ -453,7 +453,8 @@ async fn writing_needs_the_marker_and_the_latest_claim() {
         fixture.set(&key, "");
     }
     let owner = fixture.bucket.read_owner().await.unwrap();
-    assert_eq!((owner.has_marker, owner.claims, owner.conflicts), (false, vec![(9, 1), (10, 2)], vec![(8, 3)]));
+    let claims: Vec<(u64, u64)> = owner.claims.keys().copied().collect();
+    assert_eq!((owner.has_marker, claims, owner.conflicts), (false, vec![(9, 1), (10, 2)], vec![(8, 3)]));
 }
 
 #[tokio::test]

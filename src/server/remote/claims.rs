@@ -99,7 +99,7 @@ pub(super) fn next_step(
         Step::Wait
     } else if is_verified {
         delete_outdated(store, owner)
-    } else if !owner.claims.contains(&(claim.number, claim.token)) {
+    } else if !owner.claims.contains_key(&(claim.number, claim.token)) {
         Step::Put(claim_key(claim.number, claim.token))
     } else if has_notice(store, owner) {
         report(Ownership::Contested)
@@ -125,7 +125,7 @@ fn leave_notice(store: &RemoteStore, owner: &OwnerObjects) -> Step {
 /// claim always remains, so a copy finds that it was outbid however old it is.
 fn delete_outdated(store: &RemoteStore, owner: &OwnerObjects) -> Step {
     let Some(previous) = store.previous_claim else { return Step::Wait };
-    let claims = owner.claims.iter().filter(|(number, _)| *number < previous.number);
+    let claims = owner.claims.keys().filter(|(number, _)| *number < previous.number);
     let notices = owner.conflicts.iter().filter(|(number, _)| generation(*number) < generation(previous.number));
 
     let mut keys: Vec<String> = claims.map(|(number, token)| claim_key(*number, *token)).collect();
@@ -164,12 +164,12 @@ fn has_notice(store: &RemoteStore, owner: &OwnerObjects) -> bool {
 }
 
 fn newest_number(owner: &OwnerObjects) -> u64 {
-    owner.claims.iter().map(|(number, _)| *number).max().unwrap_or(0)
+    owner.claims.keys().map(|(number, _)| *number).max().unwrap_or(0)
 }
 
 /// Returns the number for an operator's claim, or `None` if an object in the store has left none.
 pub(super) fn begin_generation(store: &RemoteStore, owner: &OwnerObjects) -> Option<u64> {
-    let numbers = owner.claims.iter().chain(&owner.conflicts).chain(&owner.takeovers).map(|(number, _)| *number);
+    let numbers = owner.claims.keys().chain(&owner.conflicts).chain(&owner.takeovers).map(|(number, _)| *number);
     let highest = numbers.fold(store.claim.number, u64::max);
     (generation(highest) + 1).checked_mul(GENERATION_SIZE)
 }

@@ -56,7 +56,7 @@ struct WriteTime {
 
 impl WriteTime {
     fn note_listing(&mut self, claim: Option<Claim>, owner: &OwnerObjects) {
-        let listed = claim.and_then(|claim| owner.claim_times.get(&(claim.number, claim.token)).copied());
+        let listed = claim.and_then(|claim| owner.claims.get(&(claim.number, claim.token)).copied());
         self.listed = self.listed.into_iter().chain(listed).min();
     }
 }
@@ -172,7 +172,7 @@ mod tests {
         }
 
         fn write(&mut self) {
-            self.owner.claim_times.insert((self.store.claim.number, 7), WallMillis(self.store_time * 60_000));
+            self.owner.claims.insert((self.store.claim.number, 7), WallMillis(self.store_time * 60_000));
         }
 
         fn check(&mut self) -> bool {

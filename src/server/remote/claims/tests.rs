@@ -3,9 +3,10 @@
 //! A broker here is weaker than a real one: it may use any earlier state of the metadata and a listing of any age, and
 //! it starts rounds whenever it likes. Its commands and its requests to the store take effect at any later time.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use super::*;
+use crate::base::clock::WallMillis;
 use crate::base::ids::MetadataIndex;
 use crate::base::rng::Rng;
 use crate::metadata::remote::Claim;
@@ -24,12 +25,9 @@ impl Directory {
     fn list(&self) -> OwnerObjects {
         OwnerObjects {
             has_marker: self.has_marker,
-            claims: self.claims.iter().copied().collect(),
+            claims: self.claims.iter().map(|claim| (*claim, WallMillis(0))).collect(),
             conflicts: self.conflicts.iter().copied().collect(),
-            takeovers: Vec::new(),
-            forks: Vec::new(),
-            unproven: Vec::new(),
-            claim_times: BTreeMap::new(),
+            ..OwnerObjects::default()
         }
     }
 
@@ -445,7 +443,7 @@ fn the_markers_of_restarts_are_deleted_once_a_later_one_replaces_them() {
 #[test]
 fn a_forged_number_cannot_overflow() {
     let store = RemoteStore::created(NodeId(0), "cluster", 7, MetadataIndex(0));
-    let owner = OwnerObjects { claims: vec![(u64::MAX, 1)], ..OwnerObjects::default() };
+    let owner = OwnerObjects { claims: [((u64::MAX, 1), WallMillis(0))].into(), ..OwnerObjects::default() };
     assert_eq!(begin_generation(&store, &owner), None);
 
     // Deleting the forged claim is enough.
