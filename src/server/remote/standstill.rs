@@ -239,12 +239,24 @@ mod tests {
     }
 
     #[test]
-    fn only_a_claim_with_a_proof_to_lose_needs_the_time_of_the_previous_one() {
+    fn a_standstill_before_the_write_of_an_inheriting_claim_is_reported() {
+        // The original knows this claim as its own, so only the marker of a further one can show the fork.
+        let mut site = Site::new();
+        site.commit();
+        site.store.inherited_before = Some(site.store.claim);
+        site.store_time += 60;
+        site.write();
+        assert!(site.check());
+        assert!(!site.run_round());
+    }
+
+    #[test]
+    fn every_claim_but_an_operators_needs_the_time_of_the_previous_one() {
         let renewed = Site::new().store;
         let inherited = RemoteStore { inherited_before: Some(claim(1)), ..renewed.clone() };
         let inheriting = RemoteStore { inherited_before: Some(claim(2)), ..renewed.clone() };
         let taken = RemoteStore { previous_claim: None, ..renewed.clone() };
         let check = |store: RemoteStore| StandstillDetector::default().check(&store, &OwnerObjects::default());
-        assert_eq!([renewed, inherited, inheriting, taken].map(check), [true, true, false, false]);
+        assert_eq!([renewed, inherited, inheriting, taken].map(check), [true, true, true, false]);
     }
 }

@@ -7,8 +7,9 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use super::refused_claims::assert_refused;
 use super::store::{Store, file_name};
-use super::topic::{EARLIEST, JOBS, LATEST, Topic};
+use super::topic::{EARLIEST, JOBS, LATEST, LATEST_TIERED, SEGMENT_SETTINGS, TIERED, Topic};
 use super::{SETTINGS, claim, wait_for_problems, wait_for_status};
+use crate::clients::create_topic;
 use crate::clients::findings::run;
 use crate::clients::mirroring::topics::trim;
 use crate::cluster::Cluster;
@@ -286,4 +287,39 @@ fn a_suspension_keeps_the_older_objects_until_a_claim_makes_the_earlier_disks_an
     assert_eq!(copied_topic.look_up(EARLIEST), 0);
     wait_for_problems(&copy, "", &[file_name(&list)]);
     assert_refused(&copy, "the store lacks the remote records of jobs-0");
+}
+
+#[test]
+fn a_resumed_broker_writes_no_list_before_a_round_has_noticed_the_suspension() {
+    // With this interval, the only round is the one that verifies the first claim.
+    let store = Store::new();
+    let url = store.url_setting();
+    let mut settings = SETTINGS.to_vec();
+    settings.retain(|setting| !setting.starts_with("dohle.remote.check.interval.ms="));
+    settings.extend(["dohle.remote.check.interval.ms=3600000", url.as_str()]);
+    let cluster = Cluster::start(1, &settings);
+    wait_for_status(&cluster, "the only round has ended", |status| status["brokers"][0]["sees_marker"] == true);
+
+    create_topic(&cluster.client(), JOBS, (1, 1), &[&SEGMENT_SETTINGS[..], &[TIERED]].concat());
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(3);
+    topic.wait_for_offset(LATEST_TIERED, topic.tail() - 1);
+    let lists = store.list_with("list");
+
+    // The machine is resumed a day later. A recovered original would adopt any list with this trim.
+    store.age_claims(Duration::from_secs(86_400));
+    trim(&cluster, JOBS, 10);
+    topic.append(1);
+
+    // Each attempt writes the clock object again. The last one shows that an earlier one has ended.
+    let find_clock = || store.list().into_iter().find(|path| file_name(path).starts_with("clock-"));
+    for _ in 0..3 {
+        let clock = poll_until("the leader reads the store's clock", find_clock, Option::is_some).unwrap();
+        assert_eq!(store.list_with("list"), lists);
+        fs::remove_file(clock).unwrap();
+    }
+
+    claim(&cluster, "remote claim --yes");
+    topic.wait_for_offset(LATEST_TIERED, topic.tail() - 1);
+    topic.wait_for_start(10);
 }
