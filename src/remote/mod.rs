@@ -12,6 +12,7 @@
 //!    owner/fork-<number>-<token>        shows that two copies of the cluster have run
 //!    owner/fork-unproven-<claim>        shows that a cluster without proof of continuity has run
 //!    owner/takeover-<number>-<token>    the segment lists of the cluster to which an operator gave the directory
+//!    owner/clock-<node>                 is written again whenever that broker needs the store's time
 //!    backups/<claim>-<index>-<nonce>    the metadata and the group offsets
 //!    topics/<topic id>/<partition>/
 //!      <index>.<nonce>.list             a segment list, with the checksums of summaries and snapshots
@@ -22,10 +23,10 @@
 //!
 //! Code and tests in several modules cite these rules:
 //!
-//! - **T1.** Objects never change, and a name is never used twice. Everything that one attempt writes has the same
-//!   `UploadId`: the index of the leader's metadata image when the attempt began, and a random number. An attempt
-//!   writes at most one remote segment, and then a new segment list. Checksums form a chain from the metadata to every
-//!   byte.
+//! - **T1.** The contents of an object never change, and a name is never used for other contents. The objects of one
+//!   attempt have the same `UploadId`: the index of the leader's metadata image when the attempt began, and a random
+//!   number. An attempt writes at most one remote segment, and then a new segment list. Checksums form a chain from the
+//!   metadata to every byte.
 //! - **T2.** The metadata holds one `RemoteLog` for each partition, which names the current segment list. The
 //!   controller changes it only for the current leader in its leader epoch, and only if the attempt was built on the
 //!   current version.
@@ -76,6 +77,12 @@
 //!   broker that verifies a claim takes the time since the previous one from the store's modification times. If that
 //!   exceeds its own running time since then by more than an allowance, every broker becomes unknown. The keeper then
 //!   deletes nothing until the next claim, which has no continuity.
+//!
+//!   Leaders do not rely on a round to notice that in time. An attempt first decides what its list will contain. It
+//!   then writes its broker's *clock object*, and lists the claims. It goes on only if the cluster is not outbid, and
+//!   if its claims are *fresh*: those from the one before the last verified one on must be within the allowance of the
+//!   clock object's time. Until its fork marker exists, a resumed copy thus writes only lists that its original had
+//!   decided on.
 //!
 //!   Each segment list records the number of its writer's claim. Before an operator claims a foreign directory, the
 //!   cluster writes a *takeover*, which names its current lists and is never deleted. No leader adopts another list
@@ -130,7 +137,8 @@ pub use keys::{
     ObjectKind, PartitionKey, TOPICS_PREFIX, object_key, parse_object_name, partition_prefix, topic_prefix,
 };
 pub use owner::{
-    GENERATION_SIZE, MARKER_KEY, OwnerObjects, claim_key, conflict_key, fork_key, generation, unproven_key,
+    GENERATION_SIZE, MARKER_KEY, OwnerObjects, claim_key, conflict_key, fork_key, generation, standstill_allowance,
+    unproven_key,
 };
 pub use rate_limiter::RateLimiter;
 pub use segment_list::{RemoteSegment, SegmentList};

@@ -1,28 +1,44 @@
 //! The objects that show who owns a directory of the store: its marker (T7), and its claims, conflict notices, fork
-//! markers and takeovers (T8).
+//! markers, takeovers and clock objects (T8).
 //!
 //! One listing reads them all, because only a takeover has contents that matter.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use super::bucket::Bucket;
 use super::error::RemoteError;
 use crate::base::clock::WallMillis;
+use crate::base::ids::NodeId;
 use crate::metadata::remote::{Ownership, RemoteStore};
 
 const OWNER_PREFIX: &str = "owner/";
 const CLAIM_PREFIX: &str = "owner/claim-";
+const CLOCK_PREFIX: &str = "owner/clock-";
 const CONFLICT_PREFIX: &str = "owner/conflict-";
 const FORK_PREFIX: &str = "owner/fork-";
 const UNPROVEN_PREFIX: &str = "owner/fork-unproven-";
 const TAKEOVER_PREFIX: &str = "owner/takeover-";
 pub const MARKER_KEY: &str = "owner/marker";
 
+/// The content of a clock object, of which only the modification time matters.
+const CLOCK_TEXT: &str = "A Dohle broker writes this object to read the clock of the store.\n";
+
 /// The most objects in the listing. The keeper deletes old claims, so there are normally only a few.
 const MAX_OWNER_OBJECTS: usize = 100_000;
 
 /// The count of numbers in one generation. Ten rounds per second would need 30 years to use them up.
 pub const GENERATION_SIZE: u64 = 10_000_000_000;
+
+const MIN_ALLOWANCE: Duration = Duration::from_secs(300);
+const ALLOWANCE_INTERVALS: u32 = 10;
+
+/// Returns the longest time by the store's clock that is no sign of a standstill, if a round begins in each `interval`.
+/// It covers a broker that has restarted, or has seen a claim late, during a change of the keeper that takes a few
+/// intervals.
+pub fn standstill_allowance(interval: Duration) -> Duration {
+    interval.saturating_mul(ALLOWANCE_INTERVALS).max(MIN_ALLOWANCE)
+}
 
 /// Returns the generation of a claim's number. Each claim of an operator begins a new one.
 pub fn generation(number: u64) -> u64 {
@@ -76,6 +92,21 @@ pub struct OwnerObjects {
     pub unproven: Vec<(u64, u64)>,
     /// The same for each takeover.
     pub takeovers: Vec<(u64, u64)>,
+    /// When each node has last written its clock object, by the clock of the store.
+    pub clocks: BTreeMap<NodeId, WallMillis>,
+}
+
+impl OwnerObjects {
+    /// Returns whether the cluster's claims were fresh when `node` wrote its clock object. If they were not, it may
+    /// have stood still without any round having noticed that yet. `store` must have been read before this listing.
+    pub fn has_fresh_claims(&self, store: &RemoteStore, node: NodeId, allowance: Duration) -> bool {
+        let Some(now) = self.clocks.get(&node) else { return false };
+
+        // The claim before the last verified one counts too. A resumed broker may repeat a request that writes the
+        // verified one, which replaces its time.
+        let first = store.claim.number.saturating_sub(if store.is_claim_verified { 1 } else { 2 });
+        self.claims.range((first, 0)..).all(|(_, written)| now.abs_diff(*written) <= allowance)
+    }
 }
 
 impl Bucket {
@@ -85,6 +116,9 @@ impl Bucket {
             owner.has_marker |= object.key == MARKER_KEY;
             if let Some(claim) = parse_numbered_key(CLAIM_PREFIX, &object.key) {
                 owner.claims.insert(claim, object.modified);
+            }
+            if let Some(node) = object.key.strip_prefix(CLOCK_PREFIX).and_then(|id| id.parse().ok()) {
+                owner.clocks.insert(NodeId(node), object.modified);
             }
             owner.conflicts.extend(parse_numbered_key(CONFLICT_PREFIX, &object.key));
             owner.forks.extend(parse_numbered_key(FORK_PREFIX, &object.key));
@@ -104,13 +138,19 @@ impl Bucket {
         Ok(owner)
     }
 
+    /// Makes later listings show the store's present time. Each node has its own object, because some servers limit the
+    /// rate of writes to one key.
+    pub async fn write_clock(&self, node: NodeId) -> Result<(), RemoteError> {
+        self.put(&format!("{CLOCK_PREFIX}{}", node.0), CLOCK_TEXT.into()).await
+    }
+
     /// Checks that this node may write to the directory, or commit what it has written (T7, T8). This also fails while
-    /// `store` lags behind the cluster's latest claim, so try again with newer metadata.
-    pub async fn check_writable(&self, store: &RemoteStore) -> Result<(), RemoteError> {
+    /// `store` lags behind the cluster's latest claim, so try again with newer metadata. Returns the listing.
+    pub async fn check_writable(&self, store: &RemoteStore) -> Result<OwnerObjects, RemoteError> {
         let owner = self.read_owner().await?;
         match find_obstacle(&owner, store) {
             Some(obstacle) => Err(RemoteError::Unavailable(format!("the directory {} {obstacle}", self.directory()))),
-            None => Ok(()),
+            None => Ok(owner),
         }
     }
 }

@@ -458,6 +458,33 @@ async fn writing_needs_the_marker_and_the_latest_claim() {
 }
 
 #[tokio::test]
+async fn claims_are_fresh_only_shortly_before_the_clock_object() {
+    let node = NodeId(1);
+    let allowance = Duration::from_secs(600);
+    let fixture = Fixture::new();
+    fixture.bucket.write_clock(node).await.unwrap();
+    let mut owner = fixture.bucket.read_owner().await.unwrap();
+    assert!(!owner.has_fresh_claims(&store_state(), NodeId(2), allowance), "that node has no clock object");
+
+    // The ages are those of the claims 3, 4 and 5, in minutes. The metadata has claim 5.
+    let now = owner.clocks[&node];
+    for (case, ages, is_claim_verified, expected) in [
+        ("the rounds are regular", [3, 2, 1], false, true),
+        ("the cluster has just been resumed", [63, 62, 61], true, false),
+        ("its next claim is not verified yet", [62, 61, 0], false, false),
+        ("it has written its verified claim again", [63, 62, 0], true, false),
+        ("it has done so, and begun a round", [62, 0, 0], false, false),
+        ("two rounds have followed an outage", [61, 1, 0], true, true),
+        ("the store's clock has jumped back", [-58, -59, -60], true, false),
+    ] {
+        let written = ages.map(|age: i64| WallMillis(now.0 - age * 60_000));
+        owner.claims = [(3, 1), (4, 1), (5, 0xab)].into_iter().zip(written).collect();
+        let store = RemoteStore { is_claim_verified, ..store_state() };
+        assert_eq!(owner.has_fresh_claims(&store, node, allowance), expected, "{case}");
+    }
+}
+
+#[tokio::test]
 async fn callers_share_the_load_of_a_list_and_a_failure_is_not_cached() {
     let fixture = Fixture::new();
     let list = three_segments();

@@ -2,6 +2,9 @@
 //!
 //! An attempt changes nothing that anyone reads. If it fails, or its commit is ignored, it leaves only garbage, which
 //! the keeper deletes once a later attempt has been committed (T9).
+//!
+//! A recovery may adopt such a list, though. An attempt therefore reads everything that decides the list's contents
+//! from its partition before it checks the claims, which a broker that was resumed from a snapshot cannot pass (T8).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +14,12 @@ use tokio::time::{sleep, timeout};
 use super::job::{JobContext, JobError};
 use crate::base::error::HintedError;
 use crate::base::ids::Offset;
+use crate::config::key;
 use crate::controller::RemoteAction;
 use crate::log::EpochStart;
-use crate::metadata::remote::{Ownership, RemoteLog, UploadId};
+use crate::metadata::remote::{Ownership, RemoteLog, RemoteStore, UploadId};
 use crate::partition::find_adoptable_list;
-use crate::remote::{RemoteAccess, RemoteError, RemoteSegment, SegmentList};
+use crate::remote::{OwnerObjects, RemoteAccess, RemoteError, RemoteSegment, SegmentList, standstill_allowance};
 
 /// How long an upload waits for the worker of its disk before it begins.
 const DISK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -63,9 +67,10 @@ impl<'a> Attempt<'a> {
     }
 
     pub async fn shorten_list(&self) -> Result<Written, JobError> {
-        self.check_owner().await?;
+        let start = self.context.partition.start();
+        let claim = self.check_fresh_claims().await?;
         let previous = self.load_list().await?;
-        self.write_list(previous, self.context.partition.start(), None).await
+        self.write_list(claim, previous, start, None).await
     }
 
     pub async fn upload(&self) -> Result<Written, JobError> {
@@ -74,11 +79,6 @@ impl<'a> Attempt<'a> {
         if !settings.is_enabled || settings.is_copy_disabled {
             return Err(JobError::Outdated);
         }
-        self.check_owner().await?;
-        if let Some((adopted, start)) = self.find_lost_list().await? {
-            return self.write_list(Some(Arc::new(adopted)), start, None).await;
-        }
-        let previous = self.load_list().await?;
 
         let partition = Arc::clone(&self.context.partition);
         let epoch = self.context.job.leader_epoch;
@@ -87,6 +87,14 @@ impl<'a> Attempt<'a> {
         let worker = partition.export_worker();
         let begun = timeout(DISK_TIMEOUT, worker.compute(move || partition.begin_export(epoch, from))).await;
         let begun = begun.map_err(|_| JobError::Other(HintedError::new("the partition's disk does not respond")))?;
+
+        let claim = self.check_fresh_claims().await?;
+        if let Some((adopted, start)) = self.find_lost_list(start).await? {
+            return self.write_list(claim, Some(Arc::new(adopted)), start, None).await;
+        }
+        let previous = self.load_list().await?;
+
+        // Adopting a list needs no export, so the lack of one counts only now.
         let export = begun?.ok_or(JobError::Outdated)?;
 
         let access = Arc::clone(&self.access);
@@ -94,15 +102,15 @@ impl<'a> Attempt<'a> {
         let uploaded = self.access.run(async move { Box::pin(export.upload(&access, id)).await }).await;
         let added = uploaded.ok_or(JobError::Outdated)??;
 
-        // The start may have moved during the upload, even past the new segment.
-        self.write_list(previous, self.context.partition.start(), Some(added)).await
+        // The start may have moved during the upload. The commit keeps the later one, and the next list records it.
+        self.write_list(claim, previous, start, Some(added)).await
     }
 
     /// Looks for a segment list that lost metadata had committed, and returns it with the start that it implies.
     ///
     /// A disaster recovery counts as an unclean election. Without one, a list that the metadata does not name was never
     /// committed, and adopting it could bring back records that were deleted while the topic was not tiered.
-    async fn find_lost_list(&self) -> Result<Option<(SegmentList, Offset)>, JobError> {
+    async fn find_lost_list(&self, start: Offset) -> Result<Option<(SegmentList, Offset)>, JobError> {
         let is_unknown = self.log.is_none() && self.recorded.is_none_or(|log| log.is_removed && log.is_recovered);
         if !is_unknown || self.context.partition.unclean_epoch().is_none() {
             return Ok(None);
@@ -114,13 +122,14 @@ impl<'a> Attempt<'a> {
 
         let removed_version = self.recorded.and_then(|log| log.version);
         let Some((list, _)) = found.filter(|(list, _)| Some(list.version) > removed_version) else { return Ok(None) };
-        let start = choose_adopted_start(&list, self.context.partition.start());
+        let start = choose_adopted_start(&list, start);
         let has_records = list.segments.last().is_some_and(|last| last.end > start);
         Ok(has_records.then_some((list, start)))
     }
 
     async fn write_list(
         &self,
+        claim: u64,
         previous: Option<Arc<SegmentList>>,
         start: Offset,
         added: Option<(RemoteSegment, Vec<EpochStart>)>,
@@ -131,9 +140,10 @@ impl<'a> Attempt<'a> {
         let version = self.id;
         let epoch = self.context.job.leader_epoch;
 
-        // A cluster that has lost the directory has the winner's claim number, which its lists must never carry (T8).
-        let store = self.access.store_state().filter(|store| store.ownership != Ownership::Foreign);
-        let claim = store.ok_or(JobError::Outdated)?.claim.number;
+        // The cluster may have lost the directory during the upload (T8).
+        if self.access.store_state().is_none_or(|store| store.ownership == Ownership::Foreign) {
+            return Err(JobError::Outdated);
+        }
         let write = async move {
             let added = added.as_ref().map(|(segment, epochs)| (*segment, epochs.as_slice()));
             let list = SegmentList { claim, ..SegmentList::next(previous.as_deref(), version, epoch, start, added) };
@@ -148,7 +158,7 @@ impl<'a> Attempt<'a> {
         // T7: if the store was unmounted in the meantime, the objects have gone somewhere else.
         self.check_owner().await?;
 
-        // A takeover since the write has rejected the list, so a recovery would not find it.
+        // A takeover since the first check has rejected the list, so a recovery would not find it.
         if self.access.store_state().is_none_or(|store| store.taken_over_at > claim) {
             return Err(JobError::Outdated);
         }
@@ -157,16 +167,42 @@ impl<'a> Attempt<'a> {
         Ok(Written { list: Arc::new(list), commit })
     }
 
-    async fn check_owner(&self) -> Result<(), JobError> {
+    /// Fails if this broker may have been resumed from a snapshot, and no fork marker shows that yet (T8). Returns the
+    /// number of the claim for the list.
+    ///
+    /// A snapshot from after the write of the clock object does pass. The copy then writes the same list as its
+    /// original, provided that the caller takes nothing more from the partition or the metadata.
+    async fn check_fresh_claims(&self) -> Result<u64, JobError> {
+        // T7: even the clock object is written only next to the marker.
+        let claim = self.check_owner().await?.0.claim.number;
+        let bucket = self.access.bucket()?;
+        let node = self.context.broker.node();
+        let written = self.access.run(async move { bucket.write_clock(node).await }).await;
+        written.ok_or(JobError::Outdated)??;
+
+        let (store, owner) = self.check_owner().await?;
+        let interval_ms = self.context.broker.settings().number(key!("dohle.remote.check.interval.ms"));
+        let allowance = standstill_allowance(Duration::from_millis(interval_ms.unsigned_abs()));
+        if !owner.has_fresh_claims(&store, node, allowance) {
+            let reason = "the cluster's claims are old, as after an outage or a suspension; this broker uploads once \
+                          the keeper has renewed them";
+            return Err(RemoteError::Unavailable(reason.to_owned()).into());
+        }
+        Ok(claim)
+    }
+
+    /// Returns the metadata and the listing that have passed the check.
+    async fn check_owner(&self) -> Result<(RemoteStore, OwnerObjects), JobError> {
         let checked = self.access.run(check_owner(Arc::clone(&self.access))).await;
-        checked.ok_or(JobError::Outdated)??;
+        let passed = checked.ok_or(JobError::Outdated)??;
 
         // This comes second, because no claim is renewed while the store fails, and the operator needs that error.
-        self.context.check_continuity()
+        self.context.check_continuity()?;
+        Ok(passed)
     }
 }
 
-async fn check_owner(access: Arc<RemoteAccess>) -> Result<(), RemoteError> {
+async fn check_owner(access: Arc<RemoteAccess>) -> Result<(RemoteStore, OwnerObjects), RemoteError> {
     let bucket = access.bucket()?;
     let mut checks = 1;
     loop {
@@ -174,7 +210,7 @@ async fn check_owner(access: Arc<RemoteAccess>) -> Result<(), RemoteError> {
         let store = access.store_state().ok_or_else(no_directory)?;
         let checked = bucket.check_writable(&store).await;
         if checked.is_ok() || checks == OWNER_CHECKS {
-            return checked;
+            return checked.map(|owner| (store, owner));
         }
         checks += 1;
         sleep(OWNER_CHECK_PAUSE).await;

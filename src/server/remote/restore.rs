@@ -224,7 +224,7 @@ async fn open_own_directory(broker: &Broker) -> Result<Bucket, HintedError> {
     loop {
         let error = match access.bucket().ok().zip(access.store_state()) {
             Some((bucket, store)) => match bucket.check_writable(&store).await {
-                Ok(()) => return Ok(bucket),
+                Ok(_) => return Ok(bucket),
                 Err(error) => HintedError::from(error),
             },
             None => HintedError::new("this cluster has not created its directory in the store yet"),

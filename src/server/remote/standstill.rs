@@ -15,13 +15,7 @@ use tokio::time::{Instant, sleep};
 use crate::base::clock::WallMillis;
 use crate::base::sync::Mutex;
 use crate::metadata::remote::{Claim, RemoteStore};
-use crate::remote::OwnerObjects;
-
-/// The time between two claims for which the reporting broker need not have been running. The allowance is the larger
-/// of these two. It covers a broker that has restarted, or has seen the earlier claim late, during a change of the
-/// keeper that takes a few intervals (`Role::renewal_delay`).
-const MIN_ALLOWANCE: Duration = Duration::from_secs(300);
-const ALLOWANCE_INTERVALS: u32 = 10;
+use crate::remote::{OwnerObjects, standstill_allowance};
 
 /// The length of the sleeps from which the running time is added up.
 const TICK: Duration = Duration::from_secs(1);
@@ -105,10 +99,10 @@ impl StandstillDetector {
             self.current.running = predicted.clamp(self.current.running, now);
         }
 
-        // An operator's claim needs no proof of continuity, and one that has inherited has none to lose.
-        let has_proof = store.previous_claim.is_some() && store.inherited_before != Some(store.claim);
-        let allowance = self.interval.saturating_mul(ALLOWANCE_INTERVALS).max(MIN_ALLOWANCE);
-        has_proof && self.unexplained.is_none_or(|unexplained| unexplained > allowance)
+        // Only an operator's claim needs no proof. One that has inherited may be the original's too, if the snapshot
+        // was taken after its commit, and its fork marker would then dispute nothing.
+        let allowance = standstill_allowance(self.interval);
+        store.previous_claim.is_some() && self.unexplained.is_none_or(|unexplained| unexplained > allowance)
     }
 }
 
