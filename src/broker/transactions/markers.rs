@@ -311,15 +311,18 @@ impl Transactions<'_> {
             return Box::pin(self.skip_mirrored(partition, leader_epoch, marker.producer)).await;
         }
 
-        // Only an administrator or an outdated producer can end an adopted transaction, which may be a clone's.
-        let may_end_adopted = coordinator.0 < 0 || evidence.follows_loss;
+        // An adopted transaction may be a clone's, with the same producer id and epoch, so only an administrator can
+        // commit it. The abort of an outdated producer exposes nothing, and is reported.
+        let may_end_adopted = coordinator.0 < 0 || (evidence.follows_loss && !marker.is_commit);
         if let Some(open) = partition.open_transaction(marker.producer)
             && (!marker.may_cover(open.epoch)
                 || partition.has_lost_marker(&open, evidence.previous)
                 || (!may_end_adopted && partition.is_adopted(&open)))
         {
-            // The marker's own transaction has no batch here, so the marker can be left out if need be.
-            let has_ended = Box::pin(self.end_earlier(partition, open, &marker)).await?;
+            // The marker is not known to belong to any batch here, so it can be left out if need be. No coordinator
+            // names the outcome of an adopted transaction, and this one would respond that its marker is pending.
+            let has_ended =
+                !partition.is_adopted(&open) && Box::pin(self.end_earlier(partition, open, &marker)).await?;
 
             // A replaced leader must not leave the marker out, because its successor may have batches that need it.
             if !has_ended && !Box::pin(self.broker.sync_metadata()).await {
@@ -376,7 +379,11 @@ impl Transactions<'_> {
                 false => return Ok(MarkerOutcome::Unconfirmed(end)),
             }
         }
-        self.append_marker_if_unchanged(partition, open, marker).await.map(MarkerOutcome::Written)
+        let end = self.append_marker_if_unchanged(partition, open, marker).await?;
+        if let Some(open) = open.filter(|open| partition.is_adopted(open)) {
+            self.report_abort_after_loss(partition, &open);
+        }
+        Ok(MarkerOutcome::Written(end))
     }
 
     /// Acknowledges a coordinator's marker for a mirrored partition without appending it. A producer can add such a

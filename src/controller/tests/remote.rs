@@ -693,8 +693,13 @@ fn a_stray_that_may_have_remote_records_is_not_adopted_without_a_decision_about_
         let mut site = Site::new();
         site.report_stray_with_starts(topic, BTreeMap::from([(FIRST, Offset(50))]));
         let configs = to_owned(&settings);
-        let adoption =
-            AdoptStrays { topic, name: Some(name.to_owned()), configs, allow_deleted_records: true, partitions: Some(1) };
+        let adoption = AdoptStrays {
+            topic,
+            name: Some(name.to_owned()),
+            configs,
+            allow_deleted_records: true,
+            partitions: Some(1),
+        };
         let result = site.run(&Command::AdoptStrays(adoption));
         assert_eq!(result.map(|_| site.log(topic)), expected, "{name} with {settings:?}");
     }

@@ -7,10 +7,11 @@
 //! An open transaction has the outcome of the first marker that was stored after its last batch (`last_markers.rs`).
 //! A verdict is never a guess. If neither a commit nor an abort can be proven, an operator must decide.
 //!
-//! A transaction in an adopted log may be that of a clone, which has the same producer ids. This cluster's own logs
-//! become strays when its metadata is lost, and every producer from before that loss is outdated. So an adopted
-//! transaction never belongs to a producer that is not outdated, whatever its id. This log may be a clone's too, so
-//! its adoption skips producer ids, and no new producer shares one with an outdated producer (`controller/strays.rs`).
+//! A transaction in an adopted log may be that of a clone, which has the same producer ids, epochs and positions. No
+//! history proves its outcome, and only an operator can commit it. This cluster's own logs become strays when its
+//! metadata is lost, and every producer from before that loss is outdated, so only such a producer's marker aborts it.
+//! This log may be a clone's too, so its adoption skips producer ids, and no new producer shares one with an outdated
+//! producer (`controller/strays.rs`).
 //!
 //! A leader reports an operator's marker before it appends it. That marker could be lost too, and the next marker that
 //! the coordinator knows would then pass for the first one after the batch.
@@ -149,15 +150,16 @@ fn find_verdict(
         return Verdict::Unknown;
     }
 
-    // Another cluster has given this id to the transaction's producer, so our history does not describe it.
-    if open.is_adopted && !follows_loss {
-        return Verdict::Unknown;
-    }
-
+    let may_be_ours = follows_loss || !open.is_adopted;
     let has_lost_marker = open.is_in_doubt && open.end.is_some_and(|end| end < history.last);
-    if !has_lost_marker && expects_marker(env, current, open) {
+    if may_be_ours && !has_lost_marker && expects_marker(env, current, open) {
         let is_ongoing = current.state == TxnState::Ongoing && !current.has_deferred_marker(open.partition);
         return if is_ongoing && !follows_loss { Verdict::Ongoing } else { Verdict::Pending };
+    }
+
+    // A clone may have written the transaction, and our history would then describe another one.
+    if open.is_adopted {
+        return Verdict::Unknown;
     }
 
     // This log may lack an operator's marker, which preceded any of ours. A replaced leader knows of no election, but

@@ -3,7 +3,7 @@
 //! - `librdkafka.rs`, `languages.rs`: basic client scenarios against one node.
 //! - `failover.rs`, `groups.rs`, `transactions.rs`, `exactly_once.rs`: clients while three nodes are killed in turn.
 //! - `hanging_transactions.rs`, `topic_restore.rs`: transactions and topics after accidents.
-//! - `adopted_coordinator.rs`: the adoption of a clone's `__transaction_state`.
+//! - `adopted_coordinator.rs`: transactions after the adoption of a clone's logs.
 //! - `older_protocol.rs`: a cluster that accepts only transaction version 2.
 //! - `disks.rs`, `file_systems.rs`, `recovery.rs`: failed and full disks, other file systems, and crash recovery.
 //! - `disk_commands.rs`: balancing, draining and removing disks.

@@ -703,7 +703,11 @@ fn log_without_a_manifest_can_be_adopted_under_another_name() {
     cluster.restart(1);
     let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
     let strays = poll_until("the stray is reported", || json_at(cluster.admin(1), "stray list"), is_listed);
-    json(&cluster, 1, &format!("stray adopt {} --partitions 1 --name {TOPIC}", strays[0]["topic_id"].as_str().unwrap()));
+    json(
+        &cluster,
+        1,
+        &format!("stray adopt {} --partitions 1 --name {TOPIC}", strays[0]["topic_id"].as_str().unwrap()),
+    );
     assert_records(&cluster, 10);
 }
 

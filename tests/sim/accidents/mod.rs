@@ -222,8 +222,7 @@ fn adopt(cluster: &mut TestCluster<'_>, topic: TopicId, count: i32) -> Outcome {
     let partitions = Some(count.unsigned_abs());
 
     // A crash can leave a log with neither a complete manifest nor an epoch file to confirm its start offset.
-    let adoption =
-        AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: true, partitions };
+    let adoption = AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: true, partitions };
     cluster.submit(Command::AdoptStrays(adoption))?;
     cluster.hosts.advance(Duration::from_millis(200))?;
     cluster.wait_until_healthy()

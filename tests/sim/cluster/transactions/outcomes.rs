@@ -16,8 +16,8 @@ use bytes::{Buf, Bytes};
 use dohle::base::ids::{Offset, PartitionIndex, ProducerEpoch, ProducerId};
 use dohle::record::Record;
 
-use super::commit_order::InterruptedCommit;
 use super::OUTPUT_PARTITIONS;
+use super::commit_order::InterruptedCommit;
 use crate::cluster::groups::Positions;
 
 /// The sequence number of a transaction in this simulation run.
