@@ -43,8 +43,9 @@ fn markers_for(cluster: &Cluster, host: &NodeHost) -> Option<Vec<(NodeId, Writab
         for (index, assigned) in topic.partitions() {
             let Some(leader) = assigned.state.leader.filter(|leader| host_of(*leader) == host.index) else { continue };
             let Ok(partition) = node.broker.partition(topic.id, index) else { continue };
-            let is_adopted = assigned.state.adopted_end.is_some();
             for row in partition.active_producers() {
+                let adopted_end = assigned.state.adopted_end;
+                let is_adopted = adopted_end.is_some_and(|end| row.current_txn_first_offset.0 < end.offset.0);
                 let needs_operator = |commit: &InterruptedCommit| {
                     commit.producer == row.producer_id && (commit.is_older_protocol || is_adopted)
                 };
