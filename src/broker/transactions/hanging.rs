@@ -32,7 +32,7 @@ use crate::base::turns::run_for;
 use crate::broker::TRANSACTION_STATE;
 use crate::broker::peers::connections::parse_topic_id;
 use crate::coordinator::transaction::{
-    OpenTransaction, OperatorMarker, ProducerIdAndEpoch, TxnCoordinatorShard, Verdict,
+    OpenTransaction, OperatorMarker, PartitionId, ProducerIdAndEpoch, TxnCoordinatorShard, Verdict,
 };
 use crate::grpc::peer::{
     self as proto, CheckTransactionsReply, CheckTransactionsRequest, KnownTransaction, TransactionOutcome,
@@ -126,6 +126,13 @@ impl Transactions<'_> {
     ) -> Result<bool, PartitionError> {
         let transaction = (Arc::clone(partition), open);
         let (known, have_all_responded) = self.query_coordinators(slice::from_ref(&transaction), false).await;
+
+        // No coordinator names the outcome of an adopted transaction. The query still lets it report a commit, which it
+        // forgets once `marker` has been left out.
+        if partition.is_adopted(&open) {
+            return Ok(false);
+        }
+
         let not_ended = PartitionError::Coordinator { code: ErrorCode::ConcurrentTransactions };
         let outcome = match known.get(&0).map(|transaction| transaction.outcome) {
             Some(Some(outcome)) => outcome,
@@ -329,6 +336,10 @@ impl Transactions<'_> {
         let mut reply = CheckTransactionsReply::default();
         for (shard, result) in shards.iter().zip(join_all(results).await) {
             let Ok(Ok(verdicts)) = result else { continue };
+            let unproven = open.iter().zip(&verdicts).filter(|(_, verdict)| **verdict == Verdict::UnprovenCommit);
+            for (transaction, _) in unproven.take(MAX_LOGGED_UNKNOWN) {
+                self.report_unproven_commit(transaction.partition, transaction.producer.id);
+            }
             reply.coordinators.push(shard.partition.index.0);
             reply.known.extend((0..).zip(verdicts).filter_map(|(position, verdict)| to_known(position, verdict)));
         }
@@ -354,6 +365,20 @@ impl Transactions<'_> {
             producer_id = open.producer.0,
             first_offset = %open.first_offset,
             "aborted a transaction whose coordinator may have lost the record of its commit"
+        );
+    }
+
+    /// Reports that a coordinator has recorded a commit which fits an adopted transaction. The operator needs that to
+    /// decide, and the coordinator forgets it as soon as the producer restarts.
+    pub(super) fn report_unproven_commit(self, (topic, index): PartitionId, producer: ProducerId) {
+        let image = self.broker.image();
+        let Some(topic) = image.topics().get(topic) else { return };
+        warn!(
+            event = "transaction.commit_unproven",
+            topic = %topic.name,
+            partition = %index,
+            producer_id = producer.0,
+            "found the commit of an adopted transaction; run `dohle transaction commit` unless a clone wrote the log"
         );
     }
 
@@ -409,7 +434,7 @@ fn from_proto(open: &proto::OpenTransaction) -> Result<OpenTransaction, Status> 
 
 fn to_known(position: u32, verdict: Verdict) -> Option<KnownTransaction> {
     let outcome = match verdict {
-        Verdict::Unknown => return None,
+        Verdict::Unknown | Verdict::UnprovenCommit => return None,
         Verdict::Ongoing | Verdict::Pending => None,
         Verdict::Ended(marker) => Some(TransactionOutcome {
             is_commit: marker.is_commit,

@@ -314,15 +314,14 @@ impl Transactions<'_> {
         // An adopted transaction may be a clone's, with the same producer id and epoch, so only an administrator can
         // commit it. The abort of an outdated producer exposes nothing, and is reported.
         let may_end_adopted = coordinator.0 < 0 || (evidence.follows_loss && !marker.is_commit);
+        let is_earlier = |open: &UnendedTransaction| {
+            !marker.may_cover(open.epoch) || partition.has_lost_marker(open, evidence.previous)
+        };
         if let Some(open) = partition.open_transaction(marker.producer)
-            && (!marker.may_cover(open.epoch)
-                || partition.has_lost_marker(&open, evidence.previous)
-                || (!may_end_adopted && partition.is_adopted(&open)))
+            && (is_earlier(&open) || (!may_end_adopted && partition.is_adopted(&open)))
         {
-            // The marker is not known to belong to any batch here, so it can be left out if need be. No coordinator
-            // names the outcome of an adopted transaction, and this one would respond that its marker is pending.
-            let has_ended =
-                !partition.is_adopted(&open) && Box::pin(self.end_earlier(partition, open, &marker)).await?;
+            // The marker is not known to belong to any batch here, so it can be left out if need be.
+            let has_ended = Box::pin(self.end_earlier(partition, open, &marker)).await?;
 
             // A replaced leader must not leave the marker out, because its successor may have batches that need it.
             if !has_ended && !Box::pin(self.broker.sync_metadata()).await {
@@ -334,6 +333,9 @@ impl Transactions<'_> {
                 return Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Resigned });
             }
             if !has_ended {
+                if marker.is_commit && !is_earlier(&open) && fits_after_loss(partition, &open, &marker, evidence) {
+                    self.report_unproven_commit((partition.topic, partition.index), marker.producer);
+                }
                 self.refuse_producers(vec![(Arc::clone(partition), open)]);
                 if coordinator.0 < 0 {
                     return Err(PartitionError::UnknownTransaction); // an administrator must not see a success
@@ -484,6 +486,26 @@ impl Transactions<'_> {
             |code| if code == ErrorCode::NotCoordinator { ErrorCode::NotLeaderOrFollower } else { code };
         ended.await.flatten().map_err(|code| PartitionError::Coordinator { code: to_leader_error(code) })
     }
+}
+
+/// Returns whether an outdated producer's marker fits `open`, so that it did not end an earlier transaction.
+fn fits_after_loss(
+    partition: &Partition,
+    open: &UnendedTransaction,
+    marker: &TransactionMarker,
+    evidence: MarkerEvidence,
+) -> bool {
+    if !evidence.follows_loss {
+        return false;
+    }
+    if marker.version >= TXN_VERSION_2 {
+        return open.epoch < marker.epoch;
+    }
+
+    // Only the position of the previous marker matters here, because the result decides nothing.
+    let end = LogEnd::EMPTY;
+    let evidence = MarkerEvidence { led: Some(end), ..evidence };
+    open.epoch == marker.epoch && partition.accepts_evidence(marker.producer, end, &evidence)
 }
 
 /// Waits until the marker at offset `at`, which was appended in leader epoch `epoch`, is committed.

@@ -64,6 +64,8 @@ impl OpenTransaction {
 pub enum Verdict {
     /// This coordinator has no record of the producer, or cannot prove either outcome.
     Unknown,
+    /// The transaction was committed, unless a clone wrote it before its log was adopted. An operator must decide.
+    UnprovenCommit,
     /// The transaction is ongoing, and its producer can still end it.
     Ongoing,
     /// The coordinator has yet to write the transaction's marker.
@@ -150,16 +152,15 @@ fn find_verdict(
         return Verdict::Unknown;
     }
 
-    let may_be_ours = follows_loss || !open.is_adopted;
-    let has_lost_marker = open.is_in_doubt && open.end.is_some_and(|end| end < history.last);
-    if may_be_ours && !has_lost_marker && expects_marker(env, current, open) {
-        let is_ongoing = current.state == TxnState::Ongoing && !current.has_deferred_marker(open.partition);
-        return if is_ongoing && !follows_loss { Verdict::Ongoing } else { Verdict::Pending };
+    // Another cluster has given this id to the transaction's producer, so our history does not describe it.
+    if open.is_adopted && !follows_loss {
+        return Verdict::Unknown;
     }
 
-    // A clone may have written the transaction, and our history would then describe another one.
-    if open.is_adopted {
-        return Verdict::Unknown;
+    let has_lost_marker = open.is_in_doubt && open.end.is_some_and(|end| end < history.last);
+    if !has_lost_marker && expects_marker(env, current, open) {
+        let is_ongoing = current.state == TxnState::Ongoing && !current.has_deferred_marker(open.partition);
+        return if is_ongoing && !follows_loss { Verdict::Ongoing } else { Verdict::Pending };
     }
 
     // This log may lack an operator's marker, which preceded any of ours. A replaced leader knows of no election, but
@@ -173,7 +174,13 @@ fn find_verdict(
         let is_commit = find_outcome(history, open, follows_loss)?;
         Some(open.end_with(is_commit))
     });
-    decision.map_or(Verdict::Unknown, |decision| Verdict::Ended(decision.marker(env.coordinator_epoch)))
+
+    // A clone may have written an adopted transaction, and our history would then describe another one.
+    match decision {
+        Some(decision) if !open.is_adopted => Verdict::Ended(decision.marker(env.coordinator_epoch)),
+        Some(decision) if decision.is_commit => Verdict::UnprovenCommit,
+        _ => Verdict::Unknown,
+    }
 }
 
 /// Returns whether the batches of an open transaction may belong to one whose marker the coordinator has yet to write.

@@ -304,6 +304,7 @@ fn a_commit_that_the_coordinator_repeats_after_a_loss_does_not_end_a_later_trans
     assert!(!visible.contains_key("open"), "a transaction that was never committed is visible");
     abort_when_reported(&mut cluster);
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "next"), ["committed", "next"]);
+    assert!(!cluster.log(1).iter().any(|line| line.contains("transaction.commit_unproven")));
 }
 
 #[test]
@@ -313,6 +314,7 @@ fn an_abort_after_a_loss_does_not_hide_an_earlier_commit() {
     lose_power(&mut cluster);
     adopt_all(&mut cluster);
 
+    assert_eq!(cluster.wait_for_event(1, "transaction.commit_unproven")["topic"], TOPIC);
     end_when_reported(&mut cluster, "commit");
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "committed"), ["committed"]);
 }
@@ -437,6 +439,7 @@ fn a_commit_that_was_interrupted_is_completed_after_an_adoption() {
             remove_batch();
         }
         adopt_all(&mut cluster);
+        assert_eq!(cluster.wait_for_event(1, "transaction.commit_unproven")["topic"], TOPIC);
         end_when_reported(&mut cluster, "commit");
         assert_eq!(read_committed_through(&cluster.client(), TOPIC, payloads[payloads.len() - 1]), payloads);
     }

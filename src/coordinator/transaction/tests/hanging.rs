@@ -407,7 +407,7 @@ fn a_coordinator_decides_nothing_about_producers_and_epochs_that_it_does_not_kno
 }
 
 #[test]
-fn no_commit_is_reported_for_an_adopted_transaction() {
+fn no_commit_is_proven_for_an_adopted_transaction() {
     // The leader leaves the marker out if it has refused the producer's batch because of a clone's open transaction.
     // A marker that was stored proves no more, because the log that stored it need not be the adopted one.
     for position in [MarkerPosition::LeftOut(at(2, 15)), MarkerPosition::Stored(at(1, 20))] {
@@ -424,7 +424,9 @@ fn no_commit_is_reported_for_an_adopted_transaction() {
             assert_eq!(check(&mut shard, adopted), UNKNOWN);
 
             shard.lose_records_after(usize::MAX);
-            assert_eq!(check(&mut shard, adopted), UNKNOWN, "version {version}, with the marker {position:?}");
+            let is_forgotten = version == 3 && matches!(position, MarkerPosition::LeftOut(_));
+            let expected = if is_forgotten { UNKNOWN } else { "UnprovenCommit" };
+            assert_eq!(check(&mut shard, adopted), expected, "version {version}, with the marker {position:?}");
         }
     }
 }
