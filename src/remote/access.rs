@@ -13,6 +13,7 @@ use super::keys::PartitionKey;
 use super::list_cache::{ListCache, ListName, LoadResult};
 use super::rate_limiter::RateLimiter;
 use super::segment_list::SegmentList;
+use super::shared_write::SharedWrite;
 use super::stats::RemoteStats;
 use super::transfers::Transfers;
 use crate::base::executor::Executor;
@@ -44,6 +45,7 @@ pub struct RemoteAccess {
     transfers: Transfers,
     lists: Arc<Mutex<ListCache>>,
     list_loads: Arc<Semaphore>,
+    clock_write: SharedWrite,
 }
 
 impl RemoteAccess {
@@ -72,6 +74,7 @@ impl RemoteAccess {
             transfers: Transfers::new(executor),
             lists: Arc::default(),
             list_loads: Arc::new(Semaphore::new(MAX_LIST_LOADS)),
+            clock_write: SharedWrite::default(),
         }
     }
 
@@ -90,6 +93,7 @@ impl RemoteAccess {
             transfers: Transfers::on_test_runtime(),
             lists: Arc::default(),
             list_loads: Arc::new(Semaphore::new(MAX_LIST_LOADS)),
+            clock_write: SharedWrite::default(),
         }
     }
 
@@ -120,6 +124,12 @@ impl RemoteAccess {
         let mut bucket = Bucket::new(Arc::clone(&self.store), &state.directory, Arc::clone(&self.stats));
         bucket.images.clone_from(&self.images);
         Ok(bucket)
+    }
+
+    /// Makes later listings show a time of the store from after this call began. `node` must be this broker.
+    pub async fn write_clock(&self, node: NodeId) -> Result<(), RemoteError> {
+        let bucket = self.bucket()?;
+        self.clock_write.run(bucket.write_clock(node)).await
     }
 
     /// Starts a task on the thread of the transfers. This never waits, and works on any thread.

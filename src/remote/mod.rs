@@ -121,6 +121,7 @@ mod list_cache;
 mod owner;
 mod rate_limiter;
 mod segment_list;
+mod shared_write;
 mod stats;
 mod summary;
 mod takeover;

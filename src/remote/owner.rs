@@ -140,7 +140,7 @@ impl Bucket {
 
     /// Makes later listings show the store's present time. Each node has its own object, because some servers limit the
     /// rate of writes to one key.
-    pub async fn write_clock(&self, node: NodeId) -> Result<(), RemoteError> {
+    pub(super) async fn write_clock(&self, node: NodeId) -> Result<(), RemoteError> {
         self.put(&format!("{CLOCK_PREFIX}{}", node.0), CLOCK_TEXT.into()).await
     }
 

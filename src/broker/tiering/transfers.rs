@@ -175,9 +175,9 @@ impl<'a> Attempt<'a> {
     async fn check_fresh_claims(&self) -> Result<u64, JobError> {
         // T7: even the clock object is written only next to the marker.
         let claim = self.check_owner().await?.0.claim.number;
-        let bucket = self.access.bucket()?;
+        let access = Arc::clone(&self.access);
         let node = self.context.broker.node();
-        let written = self.access.run(async move { bucket.write_clock(node).await }).await;
+        let written = self.access.run(async move { access.write_clock(node).await }).await;
         written.ok_or(JobError::Outdated)??;
 
         let (store, owner) = self.check_owner().await?;
