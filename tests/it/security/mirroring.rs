@@ -19,6 +19,9 @@ const GROUP_LIST_REMEDY: &str = "Describe on the cluster, or copy no groups";
 /// The report of the topic that the source hides.
 const HIDDEN_TOPIC: &str = "topic payroll is not copied: the source hides it";
 
+/// The reason that the mirror's mark and the late writes give for that topic.
+const HIDING_SOURCE: &str = "the source hides topic payroll";
+
 /// The warning for a user who cannot list the source's replicas.
 const HIDDEN_TOPICS_WARNING: &str = "hidden topics cannot be ruled out";
 
@@ -147,12 +150,20 @@ fn check_promotion_needs_all_groups(source: &Cluster, target: &Cluster) {
     run(&format!("mirror status primary --wait --timeout {}", TIMEOUT.as_secs())).ok();
 }
 
-/// Checks that a hidden topic prevents a planned promotion only while the mirror selects it.
+/// Checks that a hidden topic prevents both kinds of promotion only while the mirror selects it.
 fn check_promotion_needs_all_topics(source: &Cluster, target: &Cluster) {
     let run = |command: &str| shell(target, 1, &format!("dohle {command}"));
+    let force = || run("mirror promote primary --force --dry-run");
     let promote = || run("mirror promote primary --dry-run");
     let is_decided = |outcome: &Outcome| outcome.code == Some(0) || outcome.err.contains(HIDDEN_TOPIC);
+
+    run("mirror alter primary --exclude-topics nothing").ok();
     poll_until("the promotion is checked", promote, is_decided).assert_fails(REFUSED, HIDDEN_TOPIC);
+    let is_named = |outcome: &Outcome| outcome.err.contains(&format!("{HIDING_SOURCE} from the mirror's user"));
+    poll_until("the forced promotion is refused", force, is_named).assert_fails(REFUSED, "--accept-loss");
+    let show = || run("mirror status primary").out;
+    let status = poll_until("the status lists the topic", show, |status| status.contains("the source hides it"));
+    assert!(!status.contains("copying, caught up"), "{status}");
 
     run("mirror alter primary --exclude-topics payroll --exclude-groups '.*' --no-acls").ok();
     let outcome = poll_until("the promotion is checked without the topic", promote, is_decided);
@@ -160,6 +171,21 @@ fn check_promotion_needs_all_topics(source: &Cluster, target: &Cluster) {
 
     shell(source, 1, "dohle acl revoke mirror --operation describe --cluster --yes").ok();
     poll_until("the promotion warns", promote, |outcome| outcome.err.contains(HIDDEN_TOPICS_WARNING)).ok();
+
+    // A doubt sets no mark.
+    let only_warns = |outcome: &Outcome| outcome.code == Some(0) && outcome.err.contains(HIDDEN_TOPICS_WARNING);
+    poll_until("the forced promotion warns", force, only_warns);
+    poll_until("the status shows the doubt", show, |status| status.contains(HIDDEN_TOPICS_WARNING));
+}
+
+/// Promotes the mirror, and checks that its status does not deny late writes to a hidden topic.
+fn check_late_writes_are_unknown(source: &Cluster, target: &Cluster) {
+    let run = |command: &str| shell(target, 1, &format!("dohle {command}"));
+    shell(source, 1, "dohle acl grant mirror --operation describe --cluster").ok();
+    run("mirror alter primary --exclude-topics nothing").ok();
+    run("mirror promote primary --force --accept-loss --yes").ok();
+    let unknown = format!("unknown: {HIDING_SOURCE}");
+    poll_until("the late writes are unknown", || run("mirror status primary").out, |status| status.contains(&unknown));
 }
 
 #[test]
@@ -193,7 +219,7 @@ fn a_mirror_copies_the_acls_of_a_locked_source_and_never_reveals_its_password() 
     check_creation_needs_all_groups(&source, &target, &login);
     let dry_run = || sh(&format!("{create} {login} --dry-run"));
     poll_until("the dry run reports the hidden topic", dry_run, |outcome| outcome.err.contains(HIDDEN_TOPIC)).ok();
-    sh(&format!("{create} {login}")).ok();
+    sh(&format!("{create} {login} --exclude-topics payroll")).ok();
     sh(&format!("dohle mirror status primary --wait --timeout {}", TIMEOUT.as_secs())).ok();
     assert_eq!(sh("dohle topic consume orders").ok(), "paid\n");
     assert!(sh("dohle group describe billing").ok().contains("orders"), "the group's offset should be copied");
@@ -216,6 +242,7 @@ fn a_mirror_copies_the_acls_of_a_locked_source_and_never_reveals_its_password() 
     check_deleted_copy_is_missed(&target);
     check_promotion_needs_all_groups(&source, &target);
     check_promotion_needs_all_topics(&source, &target);
+    check_late_writes_are_unknown(&source, &target);
 
     // A failed login is the most likely occasion to quote the credentials.
     shell(&source, 1, "dohle user set-password mirror").ok();
