@@ -119,12 +119,16 @@ fn find_joined(record: &MetadataRecord) -> Option<MirrorId> {
     }
 }
 
-/// Marks a mirror that may lack the offsets of a selected group, unless it is already marked or promoted.
-pub(super) fn mark_for_group(draft: &mut Draft<'_>, mirror: MirrorId) {
+/// Marks a mirror for a cause that only its coordinator knows, unless it is promoted, or its mark already names exactly
+/// these hidden topics.
+pub(super) fn mark_on_request(draft: &mut Draft<'_>, mirror: MirrorId, hidden_topics: &[String]) {
+    let names = hidden_topics.iter().take(LocalLoss::MAX_TOPICS);
+    let hidden_topics: BTreeSet<Arc<str>> = names.map(|name| Arc::from(name.as_str())).collect();
     let mirrors = draft.image().mirrors();
     let is_unpromoted = mirrors.get(mirror).is_some_and(|mirror| !mirror.is_promoted);
-    if is_unpromoted && mirrors.local_loss(mirror).is_none() {
-        let loss = Some(LocalLoss { index: draft.env.index, ..LocalLoss::default() });
+    let earlier = mirrors.local_loss(mirror).cloned();
+    if is_unpromoted && earlier.as_ref().is_none_or(|loss| loss.hidden_topics != hidden_topics) {
+        let loss = Some(LocalLoss { index: draft.env.index, hidden_topics, ..earlier.unwrap_or_default() });
         draft.record(MetadataRecord::Mirror(MirrorRecord::LossChanged { mirror, loss }));
     }
 }
@@ -158,6 +162,8 @@ pub(super) fn check_promotion(
             "{loss}, and the mirror has not caught up since. That is possible even if all replicas of a partition were \
              only killed. The copied group offsets may be incomplete, or stand for missing output"
         )
+    } else if !loss.hidden_topics.is_empty() {
+        format!("{loss}. Copied group offsets may stand for records that are not copied")
     } else {
         format!(
             "{loss}. Such a group may have no offsets here. Unless the topic is new at the source, copied group \

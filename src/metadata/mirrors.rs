@@ -78,8 +78,8 @@ pub struct Mirror {
 }
 
 /// The mark of a mirror whose copies may have lost committed records in this cluster, that has gained a topic, or that
-/// lacks a group. The group offsets may be missing, or stand for missing output, until a newer checkpoint has stored
-/// all of them (M6). `controller/mirror_losses.rs` sets and clears it.
+/// lacks a group or a hidden topic. The group offsets may be missing, or stand for missing output, until a newer
+/// checkpoint has stored all of them (M6). `controller/mirror_losses.rs` sets and clears it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct LocalLoss {
     /// The index of the latest event, which identifies the mark.
@@ -89,6 +89,8 @@ pub struct LocalLoss {
     pub topics: BTreeSet<Arc<str>>,
     /// Whether `topics` has left any out.
     pub has_more_topics: bool,
+    /// The first of the selected topics that the source hid from the mirror's user in the last search.
+    pub hidden_topics: BTreeSet<Arc<str>>,
 }
 
 impl LocalLoss {
@@ -117,6 +119,13 @@ impl LocalLoss {
         !self.topics.is_empty() || self.has_more_topics
     }
 
+    /// Names a hidden topic, if the mark has any.
+    pub(crate) fn describe_hidden(&self) -> Option<String> {
+        let name = self.hidden_topics.first()?;
+        let others = if self.hidden_topics.len() > 1 { " and others" } else { "" };
+        Some(format!("the source hides topic {name}{others} from the mirror's user"))
+    }
+
     /// Describes a mark with these fields. It takes no mark, because a status omits the topics that its caller may not
     /// see, and counts them among the others.
     pub(crate) fn describe(topics: &[String], has_more_topics: bool) -> String {
@@ -137,7 +146,12 @@ impl LocalLoss {
 impl fmt::Display for LocalLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<String> = self.topics.iter().map(|name| name.to_string()).collect();
-        f.write_str(&Self::describe(&names, self.has_more_topics))
+        let problem = Self::describe(&names, self.has_more_topics);
+        match self.describe_hidden() {
+            Some(hidden) if self.has_lost_records() => write!(f, "{problem}, and {hidden}"),
+            Some(hidden) => f.write_str(&hidden),
+            None => f.write_str(&problem),
+        }
     }
 }
 

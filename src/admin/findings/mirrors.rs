@@ -139,7 +139,7 @@ fn find_local_loss(status: &MirrorStatus, is_delayed: bool) -> Option<Finding> {
         remedy = if status.hidden_groups.is_some() {
             "grant the mirror's user Describe on the source's cluster, or copy no groups"
         } else {
-            "repair the group whose offsets cannot be stored, or use `dohle mirror alter --exclude-groups`"
+            "repair that group or topic, or exclude it with `dohle mirror alter`"
         };
     }
     let finding = new_finding(Id::MirrorLocalLoss, status, sentence)
@@ -161,7 +161,7 @@ fn find_late_writes(status: &MirrorStatus) -> Option<Finding> {
     let sentence = format!(
         "The source of mirror {} has up to {} that were not copied before the promotion.",
         status.name,
-        count(status.late_records, "record")
+        count(status.late_records.unwrap_or(0), "record")
     );
     let hint = "stop the producers that still use the source, and produce those records here if you need them. The \
                 finding ends when the mirror is deleted";

@@ -64,14 +64,19 @@ pub(super) fn to_settings(spec: &MirrorSpec) -> MirrorSettings {
     }
 }
 
-/// Returns the mirror's mark, with the group that keeps it according to the mirror's coordinator.
+/// Returns the mirror's mark, with the hidden topic or the group that keeps it.
 pub(super) fn describe_mark(image: &Image, mirror: &Mirror, reply: Option<&DescribeMirrorReply>) -> Option<MirrorLoss> {
     let loss = image.mirrors().local_loss(mirror.id)?;
     let topics = loss.topics.iter().map(|name| name.to_string()).collect();
 
     // The operator may have excluded the group since the last checkpoint.
     let current = reply.filter(|reply| reply.checkpoint_revision >= mirror.revision);
-    let kept_by = current.and_then(|reply| reply.unstored.clone());
+    let unstored = current.and_then(|reply| reply.unstored.clone());
+
+    // A coordinator that has ruled out hidden topics may be ahead of the image.
+    let hidden = loss.describe_hidden().filter(|_| reply.is_none_or(|reply| reply.unseen_topics.is_some()));
+    let remedy = "grant that user Read and DescribeConfigs on it, or exclude it";
+    let kept_by = hidden.map(|hidden| format!("{hidden}; {remedy}")).or(unstored);
     Some(MirrorLoss { topics, has_more_topics: loss.has_more_topics, kept_by })
 }
 
@@ -117,6 +122,10 @@ pub(super) fn describe(
     if let Some(reply) = coordinator {
         add_coordinator(&mut status, image, reply);
     }
+
+    // A new coordinator learns of hidden topics only if it reaches the source.
+    status.lacks_topics |= image.mirrors().local_loss(mirror.id).is_some_and(|loss| !loss.hidden_topics.is_empty());
+    status.is_caught_up &= !status.lacks_topics;
     status
 }
 
@@ -276,7 +285,7 @@ fn add_coordinator(status: &mut MirrorStatus, image: &Image, reply: &DescribeMir
     status.offsets_held_back_by = unless_empty(&reply.held_back_by);
     status.not_copied = reply.not_copied.iter().map(convert).collect();
     status.lacks_topics = reply.not_copied.iter().any(|item| item.is_serious && item.name.starts_with("topic "));
-    status.is_caught_up &= !status.lacks_topics;
+    status.unseen_topics.clone_from(&reply.unseen_topics);
     status.skipped_groups = reply.skipped_groups.iter().map(convert).collect();
     status.hidden_groups = reply.hidden_groups.clone();
 
@@ -285,8 +294,11 @@ fn add_coordinator(status: &mut MirrorStatus, image: &Image, reply: &DescribeMir
     status.source_size_bytes = sizes.map(|size| size.size_bytes).reduce(add_known).flatten();
 
     status.late_check_age_ms = reply.late_check_age_ms;
+    let misses_topics = status.is_promoted && reply.unseen_topics.is_some();
+    status.late_records = (reply.late_check_age_ms.is_some() && !misses_topics).then_some(0);
     for late in &reply.late_writes {
-        status.late_records = status.late_records.saturating_add(count_offsets(late.final_end, late.source_end));
+        let count = count_offsets(late.final_end, late.source_end);
+        status.late_records = Some(status.late_records.unwrap_or(0).saturating_add(count));
         status.late_writes.push(LateRecords {
             topic: late.topic.clone(),
             partition: late.partition,
@@ -333,7 +345,7 @@ pub(super) fn restrict(status: &mut MirrorStatus, may_describe: &dyn Fn(Resource
         let rows = status.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
         let texts = rows.map(|row| &mut row.error).chain([&mut status.error, &mut status.offsets_held_back_by]);
         let kept_by = status.local_loss.iter_mut().map(|loss| &mut loss.kept_by);
-        for text in texts.chain(kept_by).flatten() {
+        for text in texts.chain(kept_by).chain([&mut status.unseen_topics]).flatten() {
             HIDDEN_TEXT.clone_into(text);
         }
     }

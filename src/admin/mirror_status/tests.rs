@@ -212,6 +212,27 @@ fn the_status_names_the_group_that_keeps_the_mark_until_the_mirror_is_altered() 
 }
 
 #[test]
+fn the_mark_names_a_hidden_topic_without_the_coordinator() {
+    let mut fixture = Fixture::new();
+    let loss = LocalLoss { hidden_topics: [Arc::<str>::from("payroll")].into(), ..LocalLoss::default() };
+    fixture.apply(MirrorRecord::LossChanged { mirror: MIRROR, loss: Some(loss) });
+    fixture.observation.coordinator = None;
+    let status = fixture.status();
+    assert!(status.lacks_topics, "{status:?}");
+    assert!(status.local_loss.unwrap().kept_by.unwrap().contains("hides topic payroll"), "the topic should be named");
+}
+
+#[test]
+fn late_writes_are_not_zero_while_a_topic_may_be_hidden() {
+    let mut fixture = Fixture::new();
+    fixture.promote();
+    fixture.coordinator().late_check_age_ms = Some(0);
+    assert_eq!(fixture.status().late_records, Some(0));
+    fixture.coordinator().unseen_topics = Some("a broker is down".to_owned());
+    assert_eq!(fixture.status().late_records, None);
+}
+
+#[test]
 fn a_status_has_no_credentials_and_no_hidden_names() {
     let mut fixture = Fixture::new();
     fixture.stop();
@@ -222,6 +243,7 @@ fn a_status_has_no_credentials_and_no_hidden_names() {
     let reply = fixture.coordinator();
     reply.error = "cannot read orders".to_owned();
     reply.held_back_by = "orders-1".to_owned();
+    reply.unseen_topics = Some("the source hides topic orders-eu".to_owned());
     reply.not_copied = vec![item("setting segment.ms of topic orders"), item("topic open")];
     reply.skipped_groups = vec![item("orders-app")];
 
@@ -233,6 +255,6 @@ fn a_status_has_no_credentials_and_no_hidden_names() {
 
     restrict(&mut status, &|_, name| name == "open");
     assert!(!format!("{status:?}").contains("orders"), "{status:?}");
-    assert_eq!((status.not_copied.len(), status.stopped_partitions, status.late_records), (1, 1, 7));
+    assert_eq!((status.not_copied.len(), status.stopped_partitions, status.late_records), (1, 1, Some(7)));
     assert!(status.local_loss.is_some_and(|loss| loss.has_more_topics), "the loss should still be shown");
 }

@@ -140,7 +140,7 @@ async fn wait_for_leaders(
     }
 }
 
-/// Fails if a group keeps the mirror's mark. The controller would refuse too, but it could only advise waiting.
+/// Fails if a group or a hidden topic keeps the mark. The controller would refuse too, but could only advise waiting.
 fn refuse_kept_mark(image: &Image, mirror: &Mirror, observation: &Observation) -> Result<(), Status> {
     let Some(loss) = describe_mark(image, mirror, observation.coordinator.as_ref()) else { return Ok(()) };
     let Some(kept_by) = loss.kept_by else { return Ok(()) };

@@ -90,6 +90,8 @@ struct PromotionView {
     warnings: Vec<String>,
     /// Absent if the source has not been checked since the promotion.
     late_writes: Option<Vec<LateRecords>>,
+    /// The reason why the source may have late writes besides those.
+    unseen_topics: Option<String>,
 }
 
 pub(super) async fn run(
@@ -131,10 +133,13 @@ pub(super) async fn run(
 
     let progress = Progress::new(console, output);
     let topics = wait_for_partitions(admin, name, &reply.topics, "promoted", args.time_limit(), progress).await?;
-    let mut view = PromotionView { name: name.clone(), topics, warnings, late_writes: None };
+    let mut view = PromotionView { name: name.clone(), topics, warnings, late_writes: None, unseen_topics: None };
     if !args.force {
         let check = Box::pin(find_late_writes(admin, name));
-        view.late_writes = timeout(LATE_CHECK_TIMEOUT, check).await.ok().flatten();
+        if let Ok(Some(status)) = timeout(LATE_CHECK_TIMEOUT, check).await {
+            view.late_writes = Some(status.late_writes);
+            view.unseen_topics = status.unseen_topics.filter(|_| args.topics.is_empty());
+        }
     }
     Ok(render(&view, output, format_promotion))
 }
@@ -192,14 +197,14 @@ pub(super) fn print_warnings(warnings: &[String], output: Output, console: &mut 
 }
 
 /// Waits until the coordinator has checked the source again. Returns `None` if the node stops responding.
-async fn find_late_writes(admin: &AdminClient, name: &str) -> Option<Vec<LateRecords>> {
+async fn find_late_writes(admin: &AdminClient, name: &str) -> Option<MirrorStatus> {
     let promoted_at = Instant::now();
     loop {
         sleep(POLL_INTERVAL).await;
         let waited_ms = to_millis(promoted_at.elapsed());
         let status = fetch_status(admin, name, false).await.ok()?;
         if status.late_check_age_ms.is_some_and(|age_ms| age_ms < waited_ms) {
-            return Some(status.late_writes);
+            return Some(status);
         }
     }
 }
@@ -239,6 +244,14 @@ fn describe_losses(status: &MirrorStatus, pending: &[&MirrorTopicStatus]) -> Str
     if let Some(reason) = &status.hidden_groups {
         lines.push(format!("Some groups may have no offsets here, because {}.", printable(reason)));
     }
+    if let Some(reason) = &status.unseen_topics {
+        lines.push(format!("Note that {}.", printable(reason)));
+    } else if !status.has_coordinator {
+        lines.push("Hidden topics cannot be ruled out, because the mirror's coordinator did not respond.".to_owned());
+    }
+    if status.lacks_topics {
+        lines.push("A selected topic is not copied, so an application that writes to it can skip input.".to_owned());
+    }
     for group in &status.skipped_groups {
         lines.push(format!("Group {} needs attention, because {}.", printable(&group.name), printable(&group.reason)));
     }
@@ -261,7 +274,10 @@ pub(super) fn format_offsets(topics: &[MirrorTopicStatus]) -> String {
 fn format_promotion(view: &PromotionView) -> String {
     let name = &view.name;
     let late = match view.late_writes.as_deref() {
-        Some([]) => "the source has no late writes so far\n".to_owned(),
+        Some([]) => match &view.unseen_topics {
+            Some(reason) => format!("the late writes are unknown: {}\n", printable(reason)),
+            None => "the source has no late writes so far\n".to_owned(),
+        },
         Some(late_writes) => format_late_writes(late_writes),
         None => format!("hint: `dohle mirror status {name}` shows late writes, once it can reach the source\n"),
     };

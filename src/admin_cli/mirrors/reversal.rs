@@ -110,7 +110,8 @@ pub(super) async fn run(
     }
     if matches!(step, Step::Create | Step::Demote) {
         let promoted = run_until(&mut stop, Box::pin(reversal.demote_and_promote(pairs, revision, console))).await;
-        let warnings = promoted.map_err(|error| explain_way_back(error, name))?;
+        let mut warnings = promoted.map_err(|error| explain_way_back(error, name))?;
+        warnings.retain(|warning| !view.warnings.contains(warning));
         print_warnings(&warnings, output, console);
         view.warnings.extend(warnings);
     }
@@ -215,6 +216,7 @@ impl Reversal<'_> {
             return Err(CliError::refused(message).with_hint(hint));
         }
         check_mark_can_end(status).map_err(|error| CliError { exit: Exit::Unsafe, ..error })?;
+        warnings.extend(status.unseen_topics.clone());
 
         let mut client = topic_views::new_client(&self.primary);
         let listed = self.primary.call_stream(client.list(ListTopicsRequest { include_internal: true })).await?;

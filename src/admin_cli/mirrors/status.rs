@@ -157,7 +157,7 @@ pub(super) fn check_mark_can_end(status: &MirrorStatus) -> Result<(), CliError> 
     let hint = if status.hidden_groups.is_some() {
         "if the source is a Dohle cluster, run `dohle acl grant USER --operation describe --cluster` there".to_owned()
     } else {
-        format!("to exclude a group, run `dohle mirror alter {name} --exclude-groups GROUP`")
+        format!("to exclude it, run `dohle mirror alter {name}` with --exclude-groups or --exclude-topics")
     };
     Err(error.with_hint(hint))
 }
@@ -224,6 +224,20 @@ fn describe_offsets(status: &MirrorStatus) -> String {
     text
 }
 
+fn describe_late_writes(status: &MirrorStatus) -> String {
+    let Some(age_ms) = status.late_check_age_ms else {
+        let unchecked = if status.is_paused { "not checked until `dohle mirror resume`" } else { "not checked yet" };
+        return unchecked.to_owned();
+    };
+    let count = status.late_records.map(|records| count_of(records, "record"));
+    let checked = format!("checked {} ago", format_age(age_ms));
+    match (count, status.unseen_topics.as_deref().filter(|_| status.is_promoted)) {
+        (Some(count), None) => format!("{count}, {checked}"),
+        (Some(count), Some(reason)) => format!("at least {count}, {checked}; {}", printable(reason)),
+        (None, reason) => format!("unknown: {}", printable(reason.unwrap_or_default())),
+    }
+}
+
 fn format_status(view: &StatusView) -> String {
     let status = &view.status;
     let mut info = TextTable::default();
@@ -240,11 +254,7 @@ fn format_status(view: &StatusView) -> String {
         info.push(["group offsets".into(), describe_offsets(status)]);
     }
     if status.topics.iter().any(|topic| topic.phase == "promoted") {
-        let late = status
-            .late_check_age_ms
-            .map(|age_ms| format!("{}, checked {} ago", count_of(status.late_records, "record"), format_age(age_ms)));
-        let unchecked = if status.is_paused { "not checked until `dohle mirror resume`" } else { "not checked yet" };
-        info.push(["late writes".into(), late.unwrap_or_else(|| unchecked.to_owned())]);
+        info.push(["late writes".into(), describe_late_writes(status)]);
     }
 
     let mut sections = vec![info.render()];

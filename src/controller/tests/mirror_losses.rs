@@ -224,7 +224,7 @@ fn a_filter_that_may_select_more_topics_or_groups_marks_the_mirror() {
 #[test]
 fn a_group_without_offsets_marks_the_mirror() {
     let mut site = Site::new();
-    let mark = Command::MarkMirror { mirror: site.mirror };
+    let mark = Command::MarkMirror { mirror: site.mirror, hidden_topics: Vec::new() };
     site.repeat(&mark);
     assert!(site.run(&site.force(&[site.orders], true)).is_err(), "the mark should prevent a forced promotion");
 
@@ -232,6 +232,22 @@ fn a_group_without_offsets_marks_the_mirror() {
     assert!(site.run(&site.force(&[site.orders], true)).is_ok(), "the mark should have ended");
     site.repeat(&mark);
     assert_eq!(find_loss(&site), None, "nothing could clear the mark of a promoted mirror");
+}
+
+#[test]
+fn a_hidden_topic_replaces_the_mark_and_is_named_by_the_error() {
+    let mut site = Site::new();
+    site.repeat(&Command::MarkMirror { mirror: site.mirror, hidden_topics: Vec::new() });
+    let late = clear(&site);
+    site.repeat(&Command::MarkMirror { mirror: site.mirror, hidden_topics: vec!["payroll".to_owned()] });
+    site.repeat(&late);
+
+    let forced = site.force(&[site.orders], false);
+    let message = site.world.run(&forced).1.unwrap_err().message;
+    assert!(message.contains("the source hides topic payroll"), "{message}");
+
+    site.repeat(&Command::MarkMirror { mirror: site.mirror, hidden_topics: Vec::new() });
+    assert!(find_loss(&site).is_some_and(|loss| loss.hidden_topics.is_empty()), "only a checkpoint ends the mark");
 }
 
 #[test]

@@ -17,6 +17,9 @@
 //! have lost its earlier offsets here. The status then names the group, since waiting would not end the mark. A
 //! group that may have no offsets here at all also sets the mark, which a forced promotion sees without the source.
 //!
+//! So does a selected topic that the source hides. Every reading searches for those, so no offset is stored without a
+//! mark if it may stand for their records. A search of a large source is expensive, so it is read less often.
+//!
 //! - `reading.rs` defines a checkpoint, and `rules.rs` and `promotion.rs` make all decisions about one.
 //! - `brokers.rs` and `groups.rs` read from the source. `reader.rs` offers their readings to backups.
 //! - `delivery.rs` sends the offsets to the group coordinators here, whose brokers pass them to `store.rs`.
@@ -42,6 +45,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::peers::{PartitionCopy, describe_copies, follow_starts};
+use super::survey::hidden_topics::{self, HiddenTopics};
 use super::survey::{NameMatcher, NotCopied, is_kafka_internal};
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
@@ -54,7 +58,7 @@ use crate::controller::Command;
 use crate::coordinator::group::CopyOutcome;
 use crate::kafka_wire::Text;
 use crate::metadata::Image;
-use crate::metadata::mirrors::{ClientProperties, Mirror};
+use crate::metadata::mirrors::{ClientProperties, LocalLoss, Mirror};
 use crate::metadata::record::RecordOrigin;
 use brokers::{Boundary, SourceBrokers};
 use delivery::Tickets;
@@ -64,7 +68,7 @@ pub(crate) use reader::{ClusterReader, CommittedOffsets};
 use reading::{Checkpoint, Copies, Scope, SourceGroups};
 pub(crate) use restored::send_restored;
 pub(super) use restored::store_restored;
-use rules::{Outcomes, Verdict};
+use rules::{Hold, Outcomes, Verdict};
 pub(super) use store::store_offsets;
 
 /// The pause between two attempts to find a planned promotion possible.
@@ -93,6 +97,8 @@ pub(super) struct Checkpoints {
     /// The copied topics that the source had deleted when the last reading began.
     deleted: Vec<Text>,
     status: CheckpointStatus,
+    /// The last search for hidden topics that succeeded, and the time at which it ended.
+    search: Option<(HiddenTopics, Instant)>,
 }
 
 /// The progress of a mirror's checkpoints.
@@ -149,6 +155,10 @@ impl Checkpoints {
         epoch: LeaderEpoch,
     ) -> Result<(), HintedError> {
         if mirror.is_paused || mirror.is_promoted {
+            return Ok(());
+        }
+        let is_too_early = self.search.as_ref().is_some_and(|(found, at)| at.elapsed() < found.choose_pause());
+        if self.pending.is_none() && is_too_early {
             return Ok(());
         }
         let round = Round { broker, source, mirror, epoch };
@@ -209,6 +219,11 @@ impl Checkpoints {
         self.deleted.iter().map(|name| NotCopied::note(&format!("the deletion of topic {name}"), reason)).collect()
     }
 
+    /// Returns the result of the last search for hidden topics.
+    pub(super) fn hidden_topics(&self) -> Option<&HiddenTopics> {
+        self.search.as_ref().map(|(found, _)| found)
+    }
+
     /// Applies checkpoints until nothing stands in the way of a planned promotion, or until `deadline`. No topics means
     /// the whole mirror. A checkpoint always covers the whole mirror, because the output for an offset can be anywhere.
     pub(super) async fn check_promotion(
@@ -224,6 +239,7 @@ impl Checkpoints {
         let mut check = PromotionCheck::refuse(promotion::TIMED_OUT.to_owned());
         let quiet_time = PROMOTION_QUIET_TIME.min(deadline.saturating_duration_since(Instant::now()) / 2);
         let mut first = None;
+        let started_at = Instant::now();
         loop {
             if let Some(rejection) = promotion::find_lasting_obstacles(&broker.image(), mirror, topics) {
                 return rejection;
@@ -235,6 +251,14 @@ impl Checkpoints {
                     check = PromotionCheck::unreadable(&error);
                 }
                 Err(_) => return check,
+            }
+
+            // Waiting does not help with a hidden topic. An older search may have preceded a grant or an exclusion.
+            if let Some((found, searched_at)) = &self.search
+                && *searched_at >= started_at
+                && !found.denied.is_empty()
+            {
+                return PromotionCheck::hidden(found);
             }
             if check.obstacles.is_empty() || Instant::now() + PROMOTION_RETRY_PAUSE >= deadline {
                 return check;
@@ -368,7 +392,12 @@ impl Checkpoints {
         let is_selected = |name: &str| topic_filter.matches(name) && !is_kafka_internal(name);
         let is_wanted = |name: &str| names.contains(name) || is_selected(name) || name == CONSUMER_OFFSETS.name;
         let layout = self.brokers.list_all(cluster, &is_wanted).await?;
-        let hold = rules::find_hold(&image, mirror, &scope, &before, &layout);
+        let is_missing = |name: &str| {
+            let is_visible = names.contains(name) || layout.topics.contains_key(name);
+            !is_visible && is_selected(name) && !image.mirrors().was_promoted(mirror.id, name)
+        };
+        let appeared = Box::pin(self.mark_hidden_topics(round, &image, &is_missing)).await?;
+        let hold = rules::find_hold(&image, mirror, &scope, &before, &layout).or(appeared);
         self.status.needs_sync = hold.as_ref().is_some_and(|hold| hold.needs_sync);
         if let Some(hold) = hold {
             self.status.held_back_by = Some(hold.reason);
@@ -378,6 +407,34 @@ impl Checkpoints {
         let ends = self.brokers.read_boundaries(&layout, &names, Boundary::End).await?;
         let loss_index = image.mirrors().local_loss(mirror.id).map(|loss| loss.index);
         Ok(Some(Checkpoint { began_at, loss_index, scope, layout, starts, ends, groups }))
+    }
+
+    /// Searches for hidden topics, and makes the mirror's mark name them. The mark outlasts both this coordinator and
+    /// the source. Returns a hold if a topic was missing from the caller's listing, but is not hidden now.
+    async fn mark_hidden_topics(
+        &mut self,
+        round: Round<'_>,
+        image: &Image,
+        is_missing: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Result<Option<Hold>, HintedError> {
+        let mirror = round.mirror.id;
+        let known = image.mirrors().local_loss(mirror).map(|loss| loss.hidden_topics.clone()).unwrap_or_default();
+        let found = Box::pin(hidden_topics::search(self.brokers.connections(), &known, is_missing)).await;
+        let found = found.map_err(|error| error.with_context("failed to search the source for hidden topics"))?;
+        let names: Vec<String> = found.denied.iter().take(LocalLoss::MAX_TOPICS).cloned().collect();
+        let to_hold = |name: &String| Hold {
+            reason: format!("topic {name} has only just appeared at the source; try again"),
+            needs_sync: true,
+        };
+        let hold = found.appeared.as_ref().map(to_hold);
+        self.search = Some((found, Instant::now()));
+
+        if !names.iter().map(String::as_str).eq(known.iter().map(|name| &**name)) {
+            let command = Command::MarkMirror { mirror, hidden_topics: names };
+            let result = submit_mark(round, command, "MarkMirror", "found a change in the hidden topics").await;
+            result.map_err(|error| HintedError::new(format!("failed to record the hidden topics: {error}")))?;
+        }
+        Ok(hold)
     }
 
     /// Decides whether a checkpoint is reached. Offsets only identify records within one history of a log, so the
@@ -433,7 +490,7 @@ async fn update_mark(
     let mirror = round.mirror.id;
     let is_marked = image.mirrors().local_loss(mirror).is_some();
     let (command, api, reason) = if !is_marked && rules::needs_mark(&checkpoint.groups, outcomes) {
-        (Command::MarkMirror { mirror }, "MarkMirror", "may lack the offsets of a group")
+        (Command::MarkMirror { mirror, hidden_topics: Vec::new() }, "MarkMirror", "may lack the offsets of a group")
     } else if rules::describe_unstored(&checkpoint.groups, outcomes).is_none()
         && let Some(index) = rules::find_repaired_loss(checkpoint, image, round.mirror)
     {
@@ -442,6 +499,10 @@ async fn update_mark(
     } else {
         return Ok(());
     };
+    submit_mark(round, command, api, reason).await
+}
+
+async fn submit_mark(round: Round<'_>, command: Command, api: &str, reason: &str) -> Result<(), SubmitError> {
     let origin = RecordOrigin {
         principal: "broker".to_owned(),
         api: api.to_owned(),

@@ -138,10 +138,9 @@ async fn survey_source(world: &World, image: &Image, spec: &MirrorSpec) -> Resul
     not_copied.extend(catalog.unreadable.iter().map(|(name, reason)| NotCopied::topic(name, reason)));
     let is_listed = |name: &str| catalog.topics.contains_key(name) || catalog.unreadable.contains_key(name);
     let is_missing = |name: &str| !is_listed(name) && topic_matcher.matches(name);
-    match Box::pin(hidden_topics::search(&source, &is_missing)).await {
-        Ok(hidden) => not_copied.extend(hidden.denied.into_iter().chain(hidden.doubt)),
-        Err(error) => not_copied.push(hidden_topics::describe_doubt(&error.message)),
-    }
+    let hidden = Box::pin(hidden_topics::connect_and_search(&source, &BTreeSet::new(), &is_missing)).await;
+    not_copied.extend(hidden.list_denied());
+    not_copied.extend(hidden.note_doubt().map(|note| NotCopied { is_serious: true, ..note }));
     if !spec.groups.excludes_everything() && !connection.supports(ApiKey::DescribeCluster, 0) {
         not_copied.push(NotCopied::serious("any hidden group", group_list::UNVERIFIABLE));
     }

@@ -81,6 +81,10 @@ impl SourceBrokers {
         self.0.keys().map(|node| (*node, request.clone())).collect()
     }
 
+    pub(super) fn connections(&self) -> &BTreeMap<NodeId, BrokerConnection> {
+        &self.0
+    }
+
     pub(super) fn connection(&self, node: NodeId) -> Result<&BrokerConnection, HintedError> {
         self.0.get(&node).ok_or_else(|| HintedError::new(format!("the source's brokers disagree about broker {node}")))
     }

@@ -14,6 +14,7 @@ use crate::client::TopicPartition;
 use crate::kafka_wire::Text;
 use crate::metadata::Image;
 use crate::metadata::mirrors::Mirror;
+use crate::server::mirror::survey::hidden_topics::HiddenTopics;
 
 /// The most obstacles, and the most warnings, that are spelled out.
 const MAX_SENTENCES: usize = 10;
@@ -33,6 +34,14 @@ pub(crate) struct PromotionCheck {
 impl PromotionCheck {
     pub(super) fn refuse(obstacle: String) -> Self {
         Self { obstacles: vec![obstacle], ..Self::default() }
+    }
+
+    pub(super) fn hidden(found: &HiddenTopics) -> Self {
+        let mut obstacles = Sentences::default();
+        for item in found.list_denied() {
+            obstacles.push(format!("{} is not copied: {}", item.name, item.reason));
+        }
+        Self { obstacles: obstacles.finish(), ..Self::default() }
     }
 
     pub(super) fn unreadable(error: &HintedError) -> Self {

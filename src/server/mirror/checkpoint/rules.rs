@@ -190,6 +190,11 @@ fn find_lag(partition: &TopicPartition, end: Offset, position: Option<&MirrorPos
 pub(super) fn find_repaired_loss(checkpoint: &Checkpoint, image: &Image, mirror: &Mirror) -> Option<MetadataIndex> {
     let loss = image.mirrors().local_loss(mirror.id).filter(|loss| Some(loss.index) == checkpoint.loss_index)?;
 
+    // A search that finds other hidden topics, or none, replaces the mark. So these were hidden during the reading.
+    if !loss.hidden_topics.is_empty() {
+        return None;
+    }
+
     // The mark may be for a wider filter than `mirror` has, because the image can be newer.
     if !checkpoint.scope.is_within(&Scope::of(image, image.mirrors().get(mirror.id)?)) {
         return None;

@@ -317,6 +317,15 @@ fn a_mark_with_unlisted_topics_waits_only_for_a_name_that_a_deleted_topic_has_ha
 }
 
 #[test]
+fn a_mark_stays_while_it_names_a_hidden_topic() {
+    let mut it = Fixture::new();
+    let loss = LocalLoss { hidden_topics: [Arc::<str>::from("payroll")].into(), ..LocalLoss::default() };
+    it.checkpoint.loss_index = Some(loss.index);
+    it.apply(MirrorRecord::LossChanged { mirror: MIRROR, loss: Some(loss) });
+    assert_eq!(rules::find_repaired_loss(&it.checkpoint, &it.image, &it.mirror), None);
+}
+
+#[test]
 fn a_checkpoint_that_was_read_with_an_outdated_filter_clears_no_mark() {
     // The coordinator's task learns of the new filter later than its broker's image does.
     let mut it = Fixture::new();

@@ -17,6 +17,7 @@ use crate::metadata::mirrors::{Mirror, MirrorPhase, MirroredTopic};
 use crate::server::mirror::checkpoint::read_ends;
 use crate::server::mirror::survey::NameMatcher;
 use crate::server::mirror::survey::catalog::list_topics;
+use crate::server::mirror::survey::hidden_topics::{HiddenTopics, connect_and_search};
 
 /// Returns the partitions with late writes, or `None` if nothing has been promoted.
 pub(super) async fn find_late_writes(
@@ -41,6 +42,20 @@ pub(super) async fn find_late_writes(
     let names: Vec<Text> = names.into_iter().map(Text::from).collect();
     let ends = Box::pin(read_ends(source, &names)).await?;
     Ok(Some(compare_ends(&promoted, &list_restored(image), &listed, &ends)))
+}
+
+/// Searches for the hidden topics of a mirror that is promoted as a whole. Their late writes cannot be counted.
+pub(super) async fn find_hidden_topics(
+    source: &KafkaCluster,
+    image: &Image,
+    mirror: &Mirror,
+) -> Result<HiddenTopics, HintedError> {
+    let matcher = NameMatcher::new(&mirror.spec.topics)?;
+    let listed = Box::pin(list_topics(source, &|name: &str| matcher.matches(name))).await?;
+    let listed: BTreeSet<String> = listed.into_iter().map(|topic| topic.name).collect();
+    let is_missing = |name: &str| !listed.contains(name) && matcher.matches(name);
+    let known = image.mirrors().local_loss(mirror.id).map(|loss| loss.hidden_topics.clone()).unwrap_or_default();
+    Ok(Box::pin(connect_and_search(source, &known, &is_missing)).await)
 }
 
 /// Returns the links of the existing copies that left their mirror when they were restored.

@@ -7,6 +7,7 @@ use crate::base::error::HintedError;
 use crate::base::ids::TopicId;
 use crate::grpc::peer::{DescribeMirrorReply, LateWrite, SourceTopicSize, UncopiedItem};
 use crate::metadata::mirror_codec::encode_id;
+use crate::server::mirror::survey::hidden_topics::HiddenTopics;
 use crate::server::mirror::survey::not_copied::{NotCopied, make_printable};
 
 /// The most entries in a list of texts. An entry has up to 1 KB.
@@ -14,6 +15,8 @@ const MAX_LISTED_ITEMS: usize = 500;
 
 /// The most partitions with late writes that are listed. An entry has up to 280 bytes.
 const MAX_LATE_WRITES: usize = 4_000;
+
+const NOT_SEARCHED: &str = "the mirror's coordinator has not searched the source since it started";
 
 /// The findings of a coordinator's last rounds. Each part stays until a round replaces it.
 #[derive(Default)]
@@ -37,6 +40,8 @@ pub(super) struct Report {
     pub not_copied: Vec<NotCopied>,
     /// The copied topics that the source has deleted, according to the checkpoints.
     pub deletions: Vec<NotCopied>,
+    /// The result of the last search for hidden topics.
+    pub hidden: Option<HiddenTopics>,
     pub sizes: Vec<SourceTopicSize>,
     pub late_checked_at: Option<WallMillis>,
     pub late_writes: Vec<LateWrite>,
@@ -45,6 +50,10 @@ pub(super) struct Report {
 impl Report {
     pub(super) fn to_reply(&self, now: WallMillis) -> DescribeMirrorReply {
         let age = |time: WallMillis| now.ms_since(time);
+        let unseen_topics = match &self.hidden {
+            Some(hidden) => hidden.describe(),
+            None => HiddenTopics::unknown(NOT_SEARCHED).describe(),
+        };
         DescribeMirrorReply {
             error: self.error.as_ref().map(HintedError::to_string).unwrap_or_default(),
             checkpoint_age_ms: self.checkpoint_at.map(age),
@@ -61,6 +70,7 @@ impl Report {
             synced_revision: self.synced_revision,
             unstored: self.unstored.as_deref().map(make_printable),
             checkpoint_revision: self.checkpoint_revision,
+            unseen_topics: unseen_topics.as_deref().map(make_printable),
         }
     }
 }
@@ -99,6 +109,13 @@ mod tests {
         let ages = [500, 1_000, 4_000].map(|now| report.to_reply(WallMillis(now)).checkpoint_age_ms);
         assert_eq!(ages, [Some(0), Some(0), Some(3_000)]);
         assert_eq!(report.to_reply(WallMillis(0)).sync_age_ms, None);
+    }
+
+    #[test]
+    fn hidden_topics_are_ruled_out_only_by_a_search() {
+        let describe = |hidden| Report { hidden, ..Report::default() }.to_reply(WallMillis(0)).unseen_topics;
+        assert!(describe(None).is_some_and(|reason| reason.contains("cannot be ruled out")));
+        assert_eq!(describe(Some(HiddenTopics::default())), None);
     }
 
     #[test]

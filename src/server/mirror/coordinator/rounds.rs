@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 use super::acls::AclOutcome;
-use super::late_writes::find_late_writes;
+use super::late_writes::{find_hidden_topics, find_late_writes};
 use super::plan::find_copy;
 use super::report::{Report, limit_items, limit_lines};
 use super::sync::{Comparison, SyncOutcome, UNCONFIRMED, check_cluster_id};
@@ -31,7 +31,7 @@ use crate::server::mirror::checkpoint::Checkpoints;
 use crate::server::mirror::source::connect;
 use crate::server::mirror::survey::NameMatcher;
 use crate::server::mirror::survey::catalog::{list_brokers, read_cluster_id};
-use crate::server::mirror::survey::hidden_topics::{self, HiddenTopics};
+use crate::server::mirror::survey::hidden_topics::HiddenTopics;
 use crate::server::mirror::survey::not_copied::{NotCopied, make_printable};
 use crate::server::mirror::survey::sizes::{TopicSize, measure};
 
@@ -51,6 +51,9 @@ const CONFIRMATION_RETRY: Duration = Duration::from_millis(200);
 const ACL_INTERVAL: Duration = Duration::from_secs(3);
 
 const LATE_WRITE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The shortest time between two searches for hidden topics after a promotion. Before it, the checkpoints search.
+const LATE_SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The sizes serve only to estimate how long the first copy takes.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
@@ -94,6 +97,7 @@ pub(super) struct Rounds {
     acl_error: Option<HintedError>,
     late_write_error: Option<HintedError>,
     late_write_check: Cooldown<Instant>,
+    late_search: Cooldown<Instant>,
     measurement: Cooldown<Instant>,
     failure_warning: Cooldown<Instant>,
     late_write_warning: Cooldown<Instant>,
@@ -120,6 +124,7 @@ impl Rounds {
             acl_error: None,
             late_write_error: None,
             late_write_check: Cooldown::default(),
+            late_search: Cooldown::default(),
             measurement: Cooldown::default(),
             failure_warning: Cooldown::default(),
             late_write_warning: Cooldown::default(),
@@ -165,6 +170,7 @@ impl Rounds {
         self.acl_error = None;
         self.late_write_error = None;
         self.late_write_check = Cooldown::default();
+        self.late_search = Cooldown::default();
         self.measurement = Cooldown::default();
         self.report.lock().error = None;
     }
@@ -298,8 +304,14 @@ impl Rounds {
     }
 
     fn publish_not_copied(&self) {
-        let not_copied = limit_items(self.outcome.list_not_copied(&self.acls.remarks));
+        let mut not_copied = self.outcome.list_not_copied(&self.acls.remarks);
         let mut report = self.report.lock();
+        if let Some(hidden) = &report.hidden {
+            not_copied.extend(hidden.list_denied());
+            not_copied.extend(hidden.note_doubt());
+            not_copied.sort_by_key(|item| !item.is_serious);
+        }
+        let not_copied = limit_items(not_copied);
         let known: BTreeSet<&str> = report.not_copied.iter().map(|item| item.name.as_str()).collect();
         for item in not_copied.iter().filter(|item| item.is_serious && !known.contains(item.name.as_str())) {
             warn!(
@@ -314,7 +326,17 @@ impl Rounds {
         report.source_topics = self.outcome.list_expected();
     }
 
+    fn publish_hidden_topics(&self, found: &HiddenTopics) {
+        let previous = self.report.lock().hidden.replace(found.clone());
+        if previous.as_ref() != Some(found) {
+            self.publish_not_copied();
+        }
+    }
+
     fn publish_checkpoint(&self) {
+        if let Some(found) = self.checkpoints.hidden_topics() {
+            self.publish_hidden_topics(found);
+        }
         let status = self.checkpoints.status();
         let skipped = status.skipped_groups.iter().map(|(group, reason)| NotCopied::note(group, reason));
         let skipped = limit_items(skipped.collect());
@@ -343,7 +365,23 @@ impl Rounds {
         self.report.lock().sizes = sizes;
     }
 
+    /// Searches a promoted mirror's source for hidden topics, if that is due.
+    async fn search_after_promotion(&mut self, source: &KafkaCluster) {
+        let pause = self.report.lock().hidden.as_ref().map(HiddenTopics::choose_pause).unwrap_or_default();
+        if !self.late_search.try_start(Instant::now(), pause.max(LATE_SEARCH_INTERVAL)) {
+            return;
+        }
+        let image = self.broker.image();
+        let found = timeout(STEP_TIMEOUT, Box::pin(find_hidden_topics(source, &image, &self.mirror))).await;
+        let found = found.unwrap_or_else(|_| Err("it timed out".into()));
+        let to_doubt = |error: HintedError| HiddenTopics::unknown(&format!("the search failed: {}", error.message));
+        self.publish_hidden_topics(&found.unwrap_or_else(to_doubt));
+    }
+
     async fn check_late_writes(&mut self, source: &KafkaCluster) -> Result<(), HintedError> {
+        if self.mirror.is_promoted {
+            self.search_after_promotion(source).await;
+        }
         let started_at = self.now();
         let image = self.broker.image();
         let found = timeout(STEP_TIMEOUT, Box::pin(find_late_writes(source, &image, &self.mirror))).await;
@@ -441,46 +479,19 @@ impl Rounds {
         let check = Box::pin(check).await;
         self.publish_checkpoint();
 
-        // This follows the wait for the records, during which the source can get a hidden topic.
-        let mut hidden = HiddenTopics::default();
-        if check.obstacles.is_empty() && topics.is_empty() {
-            hidden = Box::pin(self.find_hidden_topics(&source, deadline)).await?;
-        }
-        let describe = |item: &NotCopied| format!("{} is not copied: {}", item.name, item.reason);
-        let missing: Vec<String> = hidden.denied.iter().chain(&hidden.appeared).map(describe).collect();
-        if !missing.is_empty() {
-            return Ok(refuse(missing));
-        }
-
         if check.obstacles.is_empty() {
             Box::pin(self.settle_acls(&source, deadline)).await?;
         }
         let serious = self.acls.remarks.iter().chain(&self.outcome.remarks).filter(|item| item.is_serious);
-        let mut warnings: Vec<String> = hidden.doubt.iter().chain(serious).map(describe).collect();
+        let describe = |item: &NotCopied| format!("{} is not copied: {}", item.name, item.reason);
+        let mut warnings: Vec<String> = serious.map(describe).collect();
+        warnings.extend(self.checkpoints.hidden_topics().and_then(HiddenTopics::describe_doubt));
         warnings.extend(check.warnings);
         let mut ends = Vec::new();
         for (topic, index, offset) in check.ends {
             ends.push(CheckedEnd { topic_id: encode_id(topic.0), partition: index.0, offset: offset.0 });
         }
         Ok(CheckPromotionReply { obstacles: check.obstacles, warnings, ends })
-    }
-
-    /// Searches the source for selected topics that the last comparison has not seen, and that were never promoted.
-    async fn find_hidden_topics(&self, source: &KafkaCluster, deadline: Instant) -> Result<HiddenTopics, HintedError> {
-        let matcher = NameMatcher::new(&self.mirror.spec.topics)?;
-        let image = self.broker.image();
-        let mirror = self.mirror.id;
-        let listed = &self.outcome.source_ids;
-        let is_missing = |name: &str| {
-            !listed.contains_key(name) && !image.mirrors().was_promoted(mirror, name) && matcher.matches(name)
-        };
-        loop {
-            let result = Box::pin(hidden_topics::search(source, &is_missing)).await;
-            if result.is_ok() || Instant::now() + CONFIRMATION_RETRY >= deadline {
-                return result.map_err(|error| error.with_context("failed to search the source for hidden topics"));
-            }
-            sleep(CONFIRMATION_RETRY).await;
-        }
     }
 
     fn find_source_names(&self, topics: &[TopicId]) -> Result<BTreeSet<String>, HintedError> {

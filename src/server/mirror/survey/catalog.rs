@@ -196,18 +196,31 @@ fn add_topics(catalog: &mut Catalog, topics: &[SourceTopic], results: &[Describe
     }
 }
 
-/// Reads all ACLs. Returns `None` if the source has no authorizer, which is not the same as having no ACLs.
-pub(crate) async fn read_acls(connection: &BrokerConnection) -> Result<Option<SourceAcls>, HintedError> {
-    let request = DescribeAclsRequest {
+/// Returns the request for the ACLs on the resources with this name, or for all ACLs.
+fn build_acl_request(resource_name_filter: Option<Text>) -> DescribeAclsRequest {
+    DescribeAclsRequest {
         resource_type_filter: ANY,
-        resource_name_filter: None,
+        resource_name_filter,
         pattern_type_filter: ANY,
         principal_filter: None,
         host_filter: None,
         operation: ANY,
         permission_type: ANY,
         ..Default::default()
-    };
+    }
+}
+
+/// Returns true only if the source confirms that it has no authorizer.
+pub(super) async fn has_no_authorizer(connection: &BrokerConnection) -> bool {
+    // Only the error code matters. Any name keeps the response small.
+    let request = build_acl_request(Some(Text::from_static("dohle-mirror")));
+    let response = connection.call(&request, QUERY_TIMEOUT).await;
+    response.is_ok_and(|response| response.error_code == ErrorCode::SecurityDisabled)
+}
+
+/// Reads all ACLs. Returns `None` if the source has no authorizer, which is not the same as having no ACLs.
+pub(crate) async fn read_acls(connection: &BrokerConnection) -> Result<Option<SourceAcls>, HintedError> {
+    let request = build_acl_request(None);
     let response = connection.call(&request, LIST_TIMEOUT).await?;
     match response.error_code {
         ErrorCode::None => Ok(Some(convert_acls(&response.resources))),

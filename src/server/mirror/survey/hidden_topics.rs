@@ -5,16 +5,23 @@
 //! Metadata request then names each topic that is in doubt.
 //!
 //! The source denies a name whether or not the topic exists. A leftover replica under a denied name therefore counts as
-//! a hidden topic, which errs on the safe side.
+//! a hidden topic, which errs on the safe side. A source without an authorizer hides nothing, and is not searched.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
 
-use super::catalog::{LIST_TIMEOUT, dial_any, list_brokers};
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use super::catalog::{LIST_TIMEOUT, has_no_authorizer, list_brokers};
 use super::names::is_kafka_internal;
 use super::not_copied::NotCopied;
-use super::sizes::query_each;
+use super::sizes::{BROKER_TIMEOUT, CONCURRENT_BROKERS};
 use crate::base::error::HintedError;
-use crate::client::KafkaCluster;
+use crate::base::ids::NodeId;
+use crate::client::{BrokerConnection, KafkaCluster};
+use crate::kafka_wire::messages::describe_cluster::DescribeClusterRequest;
 use crate::kafka_wire::messages::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use crate::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use crate::kafka_wire::{ApiKey, ErrorCode, Text};
@@ -23,22 +30,63 @@ use crate::metadata::topics::check_name;
 /// The most topics in doubt. A valid name has at most 249 bytes, so they take less than 3 MB.
 const MAX_CANDIDATES: usize = 10_000;
 
+/// The pause after a search. It grows with the source, which then lists at most 5,000 replicas a second on average.
+const PAUSE_PER_REPLICA: Duration = Duration::from_micros(200);
+const MAX_PAUSE: Duration = Duration::from_secs(30);
+
+/// The first version of DescribeCluster that lists the brokers that are down. Kafka has had it since 4.0.
+const FENCED_BROKERS_VERSION: i16 = 2;
+
 const HIDDEN: &str = "the source hides it; grant the mirror's user Read and DescribeConfigs on it, or exclude it";
-const APPEARED: &str = "it has only just appeared at the source; try again";
 
 const DENIED: &str = "the source does not list its replicas; grant the mirror's user Describe on the cluster";
 const FAILED_DISK: &str = "a disk of the source has failed; compare the topics of both clusters";
+const BROKER_DOWN: &str = "a broker of the source is down; start it, or compare the topics of both clusters";
 const UNSUPPORTED: &str = "the source lacks DescribeLogDirs; compare the topics of both clusters";
+const TOO_MANY: &str = "there are too many to check; select fewer topics with `--topics` or `--exclude-topics`";
 
 /// The result of a search.
-#[derive(Default)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct HiddenTopics {
     /// The topics that the user may not describe.
-    pub denied: Vec<NotCopied>,
-    /// The topics that were created or revealed after the caller listed the topics.
-    pub appeared: Vec<NotCopied>,
-    /// Present if the source has not named all of its replicas.
-    pub doubt: Option<NotCopied>,
+    pub denied: BTreeSet<String>,
+    /// A topic that was created or revealed after the caller listed the topics.
+    pub appeared: Option<String>,
+    /// The reason why there may be others.
+    doubt: Option<String>,
+    replica_count: usize,
+}
+
+impl HiddenTopics {
+    /// Returns the result that stands for a search which was not possible.
+    pub(crate) fn unknown(reason: &str) -> Self {
+        Self { doubt: Some(reason.to_owned()), ..Self::default() }
+    }
+
+    pub(crate) fn list_denied(&self) -> Vec<NotCopied> {
+        self.denied.iter().map(|name| NotCopied::topic(name, HIDDEN)).collect()
+    }
+
+    pub(crate) fn describe_doubt(&self) -> Option<String> {
+        self.doubt.as_ref().map(|reason| format!("hidden topics cannot be ruled out, because {reason}"))
+    }
+
+    /// Returns the entry for the doubt. It is not serious, because no topic is known to be missing.
+    pub(crate) fn note_doubt(&self) -> Option<NotCopied> {
+        self.describe_doubt().map(|reason| NotCopied::note("any hidden topic", &reason))
+    }
+
+    /// Returns why the source may have selected topics that the mirror cannot see.
+    pub(crate) fn describe(&self) -> Option<String> {
+        let Some(name) = self.denied.first() else { return self.describe_doubt() };
+        let others = if self.denied.len() > 1 { " and others" } else { "" };
+        Some(format!("the source hides topic {name}{others}"))
+    }
+
+    /// Returns the time that should pass before the next search.
+    pub(crate) fn choose_pause(&self) -> Duration {
+        PAUSE_PER_REPLICA.saturating_mul(u32::try_from(self.replica_count).unwrap_or(u32::MAX)).min(MAX_PAUSE)
+    }
 }
 
 /// The names of the replicas that the caller does not know.
@@ -47,29 +95,64 @@ struct Candidates {
     names: BTreeSet<String>,
     /// The reason why there may be others.
     gap: Option<&'static str>,
+    replica_count: usize,
 }
 
-/// Searches for the topics that `is_missing` accepts. Fails if a broker does not respond, because a retry may help.
-pub(crate) async fn search(
+/// Runs [`search`] on new connections. A failure becomes a doubt.
+pub(crate) async fn connect_and_search(
     source: &KafkaCluster,
+    known: &BTreeSet<Arc<str>>,
+    is_missing: &(dyn Fn(&str) -> bool + Sync),
+) -> HiddenTopics {
+    let brokers = list_brokers(source).await.unwrap_or_default();
+    let mut attempts = Vec::new();
+    for broker in &brokers {
+        attempts.push(timeout(BROKER_TIMEOUT, source.dial(*broker)));
+    }
+    let results = join_all(attempts).await;
+    let mut connections = BTreeMap::new();
+    for (broker, result) in brokers.into_iter().zip(results) {
+        if let Ok(Ok(connection)) = result {
+            connections.insert(broker, connection);
+        }
+    }
+    let result = Box::pin(search(&connections, known, is_missing)).await;
+    result.unwrap_or_else(|error| HiddenTopics::unknown(&format!("the search failed: {}", error.message)))
+}
+
+/// Searches for the topics that `is_missing` accepts. `known` has those that an earlier search has found.
+///
+/// Fails if one of the `connections` does not respond, because a retry may help.
+pub(crate) async fn search(
+    connections: &BTreeMap<NodeId, BrokerConnection>,
+    known: &BTreeSet<Arc<str>>,
     is_missing: &(dyn Fn(&str) -> bool + Sync),
 ) -> Result<HiddenTopics, HintedError> {
-    let brokers = list_brokers(source).await?;
-    let (_, connection) = dial_any(source, &brokers).await?;
-    if !connection.supports(ApiKey::DescribeLogDirs, 0) {
-        return Ok(HiddenTopics { doubt: Some(describe_doubt(UNSUPPORTED)), ..HiddenTopics::default() });
+    let all: Vec<BrokerConnection> = connections.values().cloned().collect();
+    let first = all.first().ok_or_else(|| HintedError::new("no broker of the source responds"))?;
+    if has_no_authorizer(first).await {
+        return Ok(HiddenTopics::default());
     }
 
     let mut candidates = Candidates::default();
-    let request = DescribeLogDirsRequest { topics: None, ..Default::default() };
-    let silent = query_each(source, &brokers, &request, |response| candidates.add(&response, is_missing)).await;
-    if silent > 0 {
-        return Err(HintedError::new("a broker of the source did not list its replicas").with_hint("try again"));
+    if first.supports(ApiKey::DescribeLogDirs, 0) {
+        let request = DescribeLogDirsRequest { topics: None, ..Default::default() };
+        for chunk in all.chunks(CONCURRENT_BROKERS) {
+            let mut calls = Vec::new();
+            for connection in chunk {
+                calls.push(connection.call(&request, LIST_TIMEOUT));
+            }
+            for response in join_all(calls).await {
+                candidates.add(&response?, is_missing);
+            }
+        }
+    } else {
+        candidates.gap = Some(UNSUPPORTED);
     }
-    if candidates.names.len() > MAX_CANDIDATES {
-        let error = HintedError::new(format!("the source may hide more than {MAX_CANDIDATES} selected topics"));
-        return Err(error.with_hint("select fewer topics with `--topics` or `--exclude-topics`"));
+    if candidates.gap.is_none() && has_other_brokers(first, connections).await? {
+        candidates.gap = Some(BROKER_DOWN);
     }
+    candidates.add_known(known, is_missing);
 
     let mut response = MetadataResponse::default();
     if !candidates.names.is_empty() {
@@ -77,14 +160,31 @@ pub(crate) async fn search(
             |name: &String| MetadataRequestTopic { name: Some(Text::from(name.as_str())), ..Default::default() };
         let topics = Some(candidates.names.iter().map(to_topic).collect());
         let request = MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() };
-        response = connection.call(&request, LIST_TIMEOUT).await?;
+        response = first.call(&request, LIST_TIMEOUT).await?;
     }
     candidates.classify(&response)
 }
 
-/// Returns the entry that warns of topics which no search has found.
-pub(super) fn describe_doubt(reason: &str) -> NotCopied {
-    NotCopied::serious("any hidden topic", &format!("hidden topics cannot be ruled out, because {reason}"))
+/// Returns whether the source has a broker besides those that were `queried`.
+async fn has_other_brokers(
+    connection: &BrokerConnection,
+    queried: &BTreeMap<NodeId, BrokerConnection>,
+) -> Result<bool, HintedError> {
+    let is_other = |id: i32| !queried.contains_key(&NodeId(id));
+    if connection.supports(ApiKey::DescribeCluster, FENCED_BROKERS_VERSION) {
+        let request = DescribeClusterRequest { include_fenced_brokers: true, ..Default::default() };
+        let response = connection.call(&request, LIST_TIMEOUT).await?;
+        if !response.error_code.is_error() {
+            return Ok(response.brokers.iter().any(|broker| is_other(broker.broker_id)));
+        }
+    }
+
+    // An older source reveals a broker that is down only by its replicas.
+    let request = MetadataRequest { topics: None, allow_auto_topic_creation: false, ..Default::default() };
+    let response = connection.call(&request, LIST_TIMEOUT).await?;
+    let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+    let has_offline_replica = partitions.any(|partition| !partition.offline_replicas.is_empty());
+    Ok(has_offline_replica || response.brokers.iter().any(|broker| is_other(broker.node_id)))
 }
 
 impl Candidates {
@@ -97,25 +197,40 @@ impl Candidates {
             if directory.error_code.is_error() {
                 self.gap = self.gap.or(Some(FAILED_DISK));
             }
-            for name in directory.topics.iter().map(|topic| topic.name.as_str()) {
-                // One name beyond the limit is kept, to show that the limit was exceeded.
-                let has_room = self.names.len() <= MAX_CANDIDATES;
-                if has_room && check_name(name).is_ok() && !is_kafka_internal(name) && is_missing(name) {
+            for topic in &directory.topics {
+                self.replica_count += topic.partitions.len();
+                let name = topic.name.as_str();
+                if check_name(name).is_err() || is_kafka_internal(name) || !is_missing(name) {
+                    continue;
+                }
+                if self.names.len() < MAX_CANDIDATES {
                     self.names.insert(name.to_owned());
+                } else {
+                    self.gap = self.gap.or(Some(TOO_MANY));
                 }
             }
         }
     }
 
+    /// Adds the topics that were hidden earlier, unless a complete list of the replicas shows whether they still exist.
+    fn add_known(&mut self, known: &BTreeSet<Arc<str>>, is_missing: &dyn Fn(&str) -> bool) {
+        if self.gap.is_some() {
+            self.names.extend(known.iter().filter(|name| is_missing(name)).map(|name| name.to_string()));
+        }
+    }
+
     /// Sorts the names by the response to a Metadata request for them.
     fn classify(mut self, response: &MetadataResponse) -> Result<HiddenTopics, HintedError> {
-        let mut found = HiddenTopics { doubt: self.gap.map(describe_doubt), ..HiddenTopics::default() };
+        let doubt = self.gap.map(str::to_owned);
+        let mut found = HiddenTopics { doubt, replica_count: self.replica_count, ..HiddenTopics::default() };
         for topic in &response.topics {
             let Some(name) = topic.name.as_deref().and_then(|name| self.names.take(name)) else { continue };
             match topic.error_code {
                 ErrorCode::UnknownTopicOrPartition => {}
-                ErrorCode::TopicAuthorizationFailed => found.denied.push(NotCopied::topic(&name, HIDDEN)),
-                _ => found.appeared.push(NotCopied::topic(&name, APPEARED)),
+                ErrorCode::TopicAuthorizationFailed => {
+                    found.denied.insert(name);
+                }
+                _ => found.appeared = Some(name),
             }
         }
         match self.names.first() {
@@ -156,9 +271,25 @@ mod tests {
         ];
         let response = MetadataResponse { topics: Vec::from(codes.map(to_topic)), ..Default::default() };
         let found = candidates.classify(&response).unwrap();
-        assert_eq!(found.denied, [NotCopied::topic("denied", HIDDEN)]);
-        assert_eq!(found.appeared, [NotCopied::topic("new", APPEARED)]);
+        assert_eq!(found.list_denied(), [NotCopied::topic("denied", HIDDEN)]);
+        assert_eq!(found.appeared.as_deref(), Some("new"));
         assert_eq!(found.doubt, None);
+    }
+
+    #[test]
+    fn a_topic_that_was_hidden_stays_in_doubt_until_all_replicas_are_listed() {
+        let known = BTreeSet::from(["excluded", "payroll"].map(Arc::<str>::from));
+        for (gap, expected) in [(None, vec![]), (Some(BROKER_DOWN), vec!["payroll"])] {
+            let mut candidates = Candidates { gap, ..Candidates::default() };
+            candidates.add_known(&known, &|name: &str| name != "excluded");
+            assert_eq!(Vec::from_iter(candidates.names.iter().map(String::as_str)), expected);
+        }
+    }
+
+    #[test]
+    fn a_large_source_is_searched_less_often() {
+        let pause = |replica_count: usize| HiddenTopics { replica_count, ..HiddenTopics::default() }.choose_pause();
+        assert_eq!([100, 50_000, 1_000_000].map(|replicas| pause(replicas).as_secs()), [0, 10, 30]);
     }
 
     #[test]

@@ -12,10 +12,10 @@ use crate::kafka_wire::messages::describe_log_dirs::{DescribeLogDirsRequest, Des
 use crate::kafka_wire::{Request, Text};
 
 /// The brokers that are queried at once. This bounds the memory for their responses.
-const CONCURRENT_BROKERS: usize = 4;
+pub(super) const CONCURRENT_BROKERS: usize = 4;
 
 /// How long one broker may take to accept a connection and to respond.
-const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const BROKER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a partition without a leader is waited for.
 const LEADER_WAIT: Duration = Duration::from_secs(1);
