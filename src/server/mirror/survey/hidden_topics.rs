@@ -42,6 +42,8 @@ const HIDDEN: &str = "the source hides it; grant the mirror's user Read and Desc
 const DENIED: &str = "the source does not list its replicas; grant the mirror's user Describe on the cluster";
 const FAILED_DISK: &str = "a disk of the source has failed; compare the topics of both clusters";
 const BROKER_DOWN: &str = "a broker of the source is down; start it, or compare the topics of both clusters";
+const SILENT: &str = "a broker of the source did not list its replicas; check that broker and its disks";
+const UNLISTED_BROKERS: &str = "the source does not list brokers that are down; check that all of them are running";
 const UNSUPPORTED: &str = "the source lacks DescribeLogDirs; compare the topics of both clusters";
 const TOO_MANY: &str = "there are too many to check; select fewer topics with `--topics` or `--exclude-topics`";
 
@@ -122,35 +124,42 @@ pub(crate) async fn connect_and_search(
 
 /// Searches for the topics that `is_missing` accepts. `known` has those that an earlier search has found.
 ///
-/// Fails if one of the `connections` does not respond, because a retry may help.
+/// A broker that does not list its replicas counts as one that is down, so that a disk which hangs there does not hold
+/// back all group offsets. Fails if no broker lists them.
 pub(crate) async fn search(
     connections: &BTreeMap<NodeId, BrokerConnection>,
     known: &BTreeSet<Arc<str>>,
     is_missing: &(dyn Fn(&str) -> bool + Sync),
 ) -> Result<HiddenTopics, HintedError> {
     let all: Vec<BrokerConnection> = connections.values().cloned().collect();
-    let first = all.first().ok_or_else(|| HintedError::new("no broker of the source responds"))?;
-    if has_no_authorizer(first).await {
+    let mut chosen = all.first().ok_or_else(|| HintedError::new("no broker of the source responds"))?;
+    if has_no_authorizer(chosen).await {
         return Ok(HiddenTopics::default());
     }
 
     let mut candidates = Candidates::default();
-    if first.supports(ApiKey::DescribeLogDirs, 0) {
+    if chosen.supports(ApiKey::DescribeLogDirs, 0) {
+        let mut responder = None;
         let request = DescribeLogDirsRequest { topics: None, ..Default::default() };
         for chunk in all.chunks(CONCURRENT_BROKERS) {
             let mut calls = Vec::new();
             for connection in chunk {
                 calls.push(connection.call(&request, LIST_TIMEOUT));
             }
-            for response in join_all(calls).await {
-                candidates.add(&response?, is_missing);
+            for (connection, result) in chunk.iter().zip(join_all(calls).await) {
+                if result.is_ok() {
+                    responder = Some(connection);
+                }
+                candidates.add(result.as_ref().ok(), is_missing);
             }
         }
+        chosen = responder.ok_or_else(|| HintedError::new("no broker of the source has listed its replicas"))?;
     } else {
         candidates.gap = Some(UNSUPPORTED);
     }
-    if candidates.gap.is_none() && has_other_brokers(first, connections).await? {
-        candidates.gap = Some(BROKER_DOWN);
+    if candidates.gap.is_none() {
+        let registered = list_registered(chosen).await?;
+        candidates.gap = find_broker_gap(registered.as_deref(), &|node: NodeId| connections.contains_key(&node));
     }
     candidates.add_known(known, is_missing);
 
@@ -160,35 +169,37 @@ pub(crate) async fn search(
             |name: &String| MetadataRequestTopic { name: Some(Text::from(name.as_str())), ..Default::default() };
         let topics = Some(candidates.names.iter().map(to_topic).collect());
         let request = MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() };
-        response = first.call(&request, LIST_TIMEOUT).await?;
+        response = chosen.call(&request, LIST_TIMEOUT).await?;
     }
     candidates.classify(&response)
 }
 
-/// Returns whether the source has a broker besides those that were `queried`.
-async fn has_other_brokers(
-    connection: &BrokerConnection,
-    queried: &BTreeMap<NodeId, BrokerConnection>,
-) -> Result<bool, HintedError> {
-    let is_other = |id: i32| !queried.contains_key(&NodeId(id));
-    if connection.supports(ApiKey::DescribeCluster, FENCED_BROKERS_VERSION) {
-        let request = DescribeClusterRequest { include_fenced_brokers: true, ..Default::default() };
-        let response = connection.call(&request, LIST_TIMEOUT).await?;
-        if !response.error_code.is_error() {
-            return Ok(response.brokers.iter().any(|broker| is_other(broker.broker_id)));
-        }
+/// Lists the source's brokers, including those that are down. Returns `None` if the source cannot do that.
+async fn list_registered(connection: &BrokerConnection) -> Result<Option<Vec<NodeId>>, HintedError> {
+    if !connection.supports(ApiKey::DescribeCluster, FENCED_BROKERS_VERSION) {
+        return Ok(None);
     }
-
-    // An older source reveals a broker that is down only by its replicas.
-    let request = MetadataRequest { topics: None, allow_auto_topic_creation: false, ..Default::default() };
+    let request = DescribeClusterRequest { include_fenced_brokers: true, ..Default::default() };
     let response = connection.call(&request, LIST_TIMEOUT).await?;
-    let mut partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-    let has_offline_replica = partitions.any(|partition| !partition.offline_replicas.is_empty());
-    Ok(has_offline_replica || response.brokers.iter().any(|broker| is_other(broker.node_id)))
+    let brokers = response.brokers.iter().map(|broker| NodeId(broker.broker_id)).collect();
+    Ok((!response.error_code.is_error()).then_some(brokers))
+}
+
+/// Returns why a broker that was not queried may have replicas. The offline replicas in Metadata cannot replace
+/// `registered`, because they do not reveal a broker that has only hidden topics.
+fn find_broker_gap(registered: Option<&[NodeId]>, is_queried: &dyn Fn(NodeId) -> bool) -> Option<&'static str> {
+    let Some(registered) = registered else { return Some(UNLISTED_BROKERS) };
+    registered.iter().any(|node| !is_queried(*node)).then_some(BROKER_DOWN)
 }
 
 impl Candidates {
-    fn add(&mut self, response: &DescribeLogDirsResponse, is_missing: &dyn Fn(&str) -> bool) {
+    /// Adds one broker's response, if it has sent one.
+    fn add(&mut self, response: Option<&DescribeLogDirsResponse>, is_missing: &dyn Fn(&str) -> bool) {
+        let Some(response) = response else {
+            self.gap = self.gap.or(Some(SILENT));
+            return;
+        };
+
         // Before version 3, a denial has no error code, and only lacks the directories.
         if response.error_code.is_error() || response.results.is_empty() {
             self.gap = Some(DENIED);
@@ -257,7 +268,7 @@ mod tests {
     fn only_a_missing_topic_that_may_exist_counts() {
         let mut candidates = Candidates::default();
         let replicas = list(&["copied", "__consumer_offsets", "../x", "denied", "deleted", "new"], ErrorCode::None);
-        candidates.add(&replicas, &|name: &str| name != "copied");
+        candidates.add(Some(&replicas), &|name: &str| name != "copied");
 
         let to_topic = |(name, error_code): (&str, ErrorCode)| MetadataResponseTopic {
             name: Some(Text::from(name)),
@@ -287,6 +298,22 @@ mod tests {
     }
 
     #[test]
+    fn a_silent_broker_leaves_a_doubt_and_the_others_still_count() {
+        let mut candidates = Candidates::default();
+        candidates.add(None, &|_: &str| true);
+        candidates.add(Some(&list(&["payroll"], ErrorCode::None)), &|_: &str| true);
+        assert_eq!((candidates.gap, candidates.names.len()), (Some(SILENT), 1));
+    }
+
+    #[test]
+    fn only_a_list_of_all_brokers_rules_out_one_that_is_down() {
+        let is_queried = |node: NodeId| node == NodeId(1);
+        assert_eq!(find_broker_gap(Some([NodeId(1)].as_slice()), &is_queried), None);
+        assert_eq!(find_broker_gap(Some([NodeId(1), NodeId(2)].as_slice()), &is_queried), Some(BROKER_DOWN));
+        assert_eq!(find_broker_gap(None, &is_queried), Some(UNLISTED_BROKERS));
+    }
+
+    #[test]
     fn a_large_source_is_searched_less_often() {
         let pause = |replica_count: usize| HiddenTopics { replica_count, ..HiddenTopics::default() }.choose_pause();
         assert_eq!([100, 50_000, 1_000_000].map(|replicas| pause(replicas).as_secs()), [0, 10, 30]);
@@ -298,7 +325,7 @@ mod tests {
             [(DescribeLogDirsResponse::default(), DENIED), (list(&[], ErrorCode::KafkaStorageError), FAILED_DISK)];
         for (response, reason) in rows {
             let mut candidates = Candidates::default();
-            candidates.add(&response, &|_: &str| true);
+            candidates.add(Some(&response), &|_: &str| true);
             assert_eq!(candidates.gap, Some(reason));
         }
     }
