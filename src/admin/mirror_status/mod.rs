@@ -287,7 +287,7 @@ fn add_coordinator(status: &mut MirrorStatus, image: &Image, reply: &DescribeMir
     status.lacks_topics = reply.not_copied.iter().any(|item| item.is_serious && item.name.starts_with("topic "));
     status.unseen_topics.clone_from(&reply.unseen_topics);
     status.skipped_groups = reply.skipped_groups.iter().map(convert).collect();
-    status.hidden_groups = reply.hidden_groups.clone();
+    status.hidden_groups.clone_from(&reply.hidden_groups);
 
     let is_unpromoted = |id: &[u8]| decode_topic_id(id).is_some_and(|id| image.mirrors().unpromoted(id).is_some());
     let sizes = reply.sizes.iter().filter(|size| is_unpromoted(&size.topic_id));

@@ -37,6 +37,8 @@ mod rules;
 mod store;
 
 #[cfg(test)]
+mod search_tests;
+#[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +51,7 @@ use super::survey::hidden_topics::{self, HiddenTopics};
 use super::survey::{NameMatcher, NotCopied, is_kafka_internal};
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
-use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, MetadataIndex, Offset, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
 use crate::base::quote::excerpt;
 use crate::broker::{Broker, CONSUMER_OFFSETS, SubmitError};
@@ -74,6 +76,9 @@ pub(super) use store::store_offsets;
 /// The pause between two attempts to find a planned promotion possible.
 const PROMOTION_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// The longest such pause. An attempt that searches a large source for hidden topics is repeated less often.
+const MAX_PROMOTION_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
 /// How long the source must stay unchanged before a planned promotion. Two readings are only milliseconds apart, so
 /// the attempts would otherwise go on until one fell between two requests of a running client.
 const PROMOTION_QUIET_TIME: Duration = Duration::from_secs(2);
@@ -97,8 +102,28 @@ pub(super) struct Checkpoints {
     /// The copied topics that the source had deleted when the last reading began.
     deleted: Vec<Text>,
     status: CheckpointStatus,
-    /// The last search for hidden topics that succeeded, and the time at which it ended.
-    search: Option<(HiddenTopics, Instant)>,
+    /// The last search for hidden topics that succeeded.
+    search: Option<Search>,
+}
+
+/// A search for hidden topics.
+struct Search {
+    found: HiddenTopics,
+    ended_at: Instant,
+    /// The earliest time for the next search, unless the mirror changes.
+    due_at: Instant,
+    /// The mirror's revision, and the index of its mark, when the reading began.
+    revision: u64,
+    loss_index: Option<MetadataIndex>,
+}
+
+impl Search {
+    /// Returns whether the next reading should wait. A new mark prevents a failover until a reading has cleared it, and
+    /// a new revision may exclude a hidden topic, so neither waits.
+    fn defers_reading(&self, now: Instant, revision: u64, loss_index: Option<MetadataIndex>) -> bool {
+        let has_new_mark = loss_index.is_some() && loss_index != self.loss_index;
+        now < self.due_at && revision == self.revision && !has_new_mark
+    }
 }
 
 /// The progress of a mirror's checkpoints.
@@ -157,7 +182,9 @@ impl Checkpoints {
         if mirror.is_paused || mirror.is_promoted {
             return Ok(());
         }
-        let is_too_early = self.search.as_ref().is_some_and(|(found, at)| at.elapsed() < found.choose_pause());
+        let loss_index = broker.image().mirrors().local_loss(mirror.id).map(|loss| loss.index);
+        let is_too_early =
+            self.search.as_ref().is_some_and(|last| last.defers_reading(Instant::now(), mirror.revision, loss_index));
         if self.pending.is_none() && is_too_early {
             return Ok(());
         }
@@ -221,7 +248,7 @@ impl Checkpoints {
 
     /// Returns the result of the last search for hidden topics.
     pub(super) fn hidden_topics(&self) -> Option<&HiddenTopics> {
-        self.search.as_ref().map(|(found, _)| found)
+        self.search.as_ref().map(|search| &search.found)
     }
 
     /// Applies checkpoints until nothing stands in the way of a planned promotion, or until `deadline`. No topics means
@@ -254,17 +281,25 @@ impl Checkpoints {
             }
 
             // Waiting does not help with a hidden topic. An older search may have preceded a grant or an exclusion.
-            if let Some((found, searched_at)) = &self.search
-                && *searched_at >= started_at
-                && !found.denied.is_empty()
+            if let Some(search) = &self.search
+                && search.ended_at >= started_at
+                && !search.found.denied.is_empty()
             {
-                return PromotionCheck::hidden(found);
+                return PromotionCheck::hidden(&search.found);
             }
-            if check.obstacles.is_empty() || Instant::now() + PROMOTION_RETRY_PAUSE >= deadline {
+            let pause = self.choose_retry_pause(Instant::now());
+            if check.obstacles.is_empty() || Instant::now() + pause >= deadline {
                 return check;
             }
-            sleep(PROMOTION_RETRY_PAUSE).await;
+            sleep(pause).await;
         }
+    }
+
+    /// Returns the pause before the next attempt at a planned promotion. Waiting for a checkpoint needs no search.
+    fn choose_retry_pause(&self, now: Instant) -> Duration {
+        let search = self.search.as_ref().filter(|_| self.pending.is_none());
+        let remaining = search.map(|search| search.due_at.saturating_duration_since(now)).unwrap_or_default();
+        remaining.clamp(PROMOTION_RETRY_PAUSE, MAX_PROMOTION_RETRY_PAUSE)
     }
 
     /// Compares the clusters before and after `quiet_time`, and checks that the source has not changed in between.
@@ -418,7 +453,8 @@ impl Checkpoints {
         is_missing: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<Option<Hold>, HintedError> {
         let mirror = round.mirror.id;
-        let known = image.mirrors().local_loss(mirror).map(|loss| loss.hidden_topics.clone()).unwrap_or_default();
+        let loss = image.mirrors().local_loss(mirror);
+        let known = loss.map(|loss| loss.hidden_topics.clone()).unwrap_or_default();
         let found = Box::pin(hidden_topics::search(self.brokers.connections(), &known, is_missing)).await;
         let found = found.map_err(|error| error.with_context("failed to search the source for hidden topics"))?;
         let names: Vec<String> = found.denied.iter().take(LocalLoss::MAX_TOPICS).cloned().collect();
@@ -427,7 +463,10 @@ impl Checkpoints {
             needs_sync: true,
         };
         let hold = found.appeared.as_ref().map(to_hold);
-        self.search = Some((found, Instant::now()));
+        let ended_at = Instant::now();
+        let due_at = ended_at + found.choose_pause();
+        let loss_index = loss.map(|loss| loss.index);
+        self.search = Some(Search { found, ended_at, due_at, revision: round.mirror.revision, loss_index });
 
         if !names.iter().map(String::as_str).eq(known.iter().map(|name| &**name)) {
             let command = Command::MarkMirror { mirror, hidden_topics: names };
