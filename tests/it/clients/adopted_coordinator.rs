@@ -2,9 +2,12 @@
 
 use dohle::kafka_wire::ErrorCode;
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use dohle::kafka_wire::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
 
 use super::hanging_transactions::{
-    TOPIC, TRANSACTION_STATE, abort_when_reported, add_partition, before_last_batch, end_request, init_billing,
+    TOPIC, TRANSACTION_STATE, add_partition, before_last_batch, end_as_operator, end_request, init_billing,
     send_late_batch, wait_for_state,
 };
 use super::transactions::{produce_numbers, read_committed_through, txn_producer};
@@ -13,6 +16,30 @@ use crate::cluster::Cluster;
 use crate::health::{dohle, json, wait_for_output};
 use crate::kafka_api::wire::WireClient;
 use crate::process::poll_until;
+
+/// Waits until the node reports a recorded commit, checks that only a forced abort can override it, and commits.
+pub(super) fn commit_unproven(cluster: &mut Cluster) {
+    let event = cluster.wait_for_event(1, "transaction.commit_unproven");
+    assert_eq!(event["topic"], TOPIC);
+    let producer_id = event["producer_id"].as_i64().unwrap();
+
+    let abort = format!("transaction abort --producer-id {producer_id} --topic {TOPIC} --yes");
+    let is_decided = |(code, output): &(Option<i32>, String)| *code == Some(0) || output.contains("recorded a commit");
+    let (code, output) = poll_until("the leader has decided", || dohle(cluster, 1, &abort), is_decided);
+    assert!(code == Some(5) && output.contains("dohle transaction commit"), "{output}");
+
+    // Kafka's tool sends none of Dohle's tags.
+    let topic = WritableTxnMarkerTopic { name: TOPIC.into(), partition_indexes: vec![0], ..Default::default() };
+    let marker = WritableTxnMarker { producer_id, topics: vec![topic], ..Default::default() };
+    let request = WriteTxnMarkersRequest { markers: vec![marker], ..Default::default() };
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    let send_abort = || wire.call_latest(&request).markers[0].topics[0].partitions[0].error_code;
+    let code = poll_until("the leader has decided", send_abort, |code| !code.is_retriable());
+    assert_eq!(code, ErrorCode::InvalidTxnState);
+
+    end_as_operator(cluster, "abort --accept-loss --dry-run", producer_id);
+    end_as_operator(cluster, "commit", producer_id);
+}
 
 /// Starts an idempotent producer, so that the broker holds a block of producer ids.
 fn init_idempotent(cluster: &Cluster) {
@@ -78,7 +105,10 @@ fn a_commit_that_is_repeated_after_a_loss_does_not_end_the_transaction_of_a_clon
     cluster.restart(1);
     wait_for_state(&cluster, "billing", "CompleteCommit");
 
-    abort_when_reported(&mut cluster);
+    let events = ["transaction.outcome_unknown", "transaction.commit_unproven"];
+    let is_reported = || cluster.log(1).iter().any(|line| events.iter().any(|event| line.contains(*event)));
+    poll_until("the transaction is reported", is_reported, |is_reported| *is_reported);
+    end_as_operator(&cluster, "abort --accept-loss", producer_id);
     produce_numbers(&cluster.client(), TOPIC, 0..1);
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), ["0"]);
 }

@@ -23,6 +23,7 @@ use rdkafka::producer::Producer;
 use rdkafka::{Offset, TopicPartitionList};
 use serde_json::Value;
 
+use super::adopted_coordinator::commit_unproven;
 use super::create_topic;
 use super::transactions::{
     TxnProducer, begin_with, payload_counts, produce_numbers, read_committed_through, send, txn_producer,
@@ -209,13 +210,18 @@ fn assert_fenced(producer: &TxnProducer) {
 }
 
 /// Waits until the node reports a transaction with an unknown outcome, and aborts it as an operator would.
-pub(super) fn abort_when_reported(cluster: &mut Cluster) {
+fn abort_when_reported(cluster: &mut Cluster) {
     end_when_reported(cluster, "abort");
 }
 
 fn end_when_reported(cluster: &mut Cluster, verb: &str) {
     let producer_id = cluster.wait_for_event(1, "transaction.outcome_unknown")["producer_id"].take();
-    let end = format!("transaction {verb} --producer-id {producer_id} --topic {TOPIC} --yes");
+    end_as_operator(cluster, verb, producer_id.as_i64().unwrap());
+}
+
+/// Runs `dohle transaction` with `command`, which may include options, until it has ended the transaction.
+pub(super) fn end_as_operator(cluster: &Cluster, command: &str, producer_id: i64) {
+    let end = format!("transaction {command} --producer-id {producer_id} --topic {TOPIC} --yes");
     poll_until("the transaction has ended", || dohle(cluster, 1, &end), |(code, _)| *code == Some(0));
 }
 
@@ -314,8 +320,7 @@ fn an_abort_after_a_loss_does_not_hide_an_earlier_commit() {
     lose_power(&mut cluster);
     adopt_all(&mut cluster);
 
-    assert_eq!(cluster.wait_for_event(1, "transaction.commit_unproven")["topic"], TOPIC);
-    end_when_reported(&mut cluster, "commit");
+    commit_unproven(&mut cluster);
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "committed"), ["committed"]);
 }
 
@@ -439,8 +444,7 @@ fn a_commit_that_was_interrupted_is_completed_after_an_adoption() {
             remove_batch();
         }
         adopt_all(&mut cluster);
-        assert_eq!(cluster.wait_for_event(1, "transaction.commit_unproven")["topic"], TOPIC);
-        end_when_reported(&mut cluster, "commit");
+        commit_unproven(&mut cluster);
         assert_eq!(read_committed_through(&cluster.client(), TOPIC, payloads[payloads.len() - 1]), payloads);
     }
 }
