@@ -170,7 +170,7 @@ fn is_fenced(before: &TransactionView, after: &TransactionView) -> bool {
 /// Commits or aborts a producer's hanging transactions in all partitions of one topic.
 async fn end_unknown(
     session: &RelaySession,
-    UnknownTransaction { producer_id, topic, commit }: &UnknownTransaction,
+    UnknownTransaction { producer_id, topic, commit, accept_loss }: &UnknownTransaction,
     validate_only: bool,
 ) -> Result<TransactionSummary, Status> {
     session.require(Operation::Alter, ResourceType::Cluster, CLUSTER_NAME)?;
@@ -198,10 +198,11 @@ async fn end_unknown(
 
     // A commit of only some partitions would expose a part of the transaction, and report that as a success. An ongoing
     // transaction is no such part, but the producer's next one.
-    let (mut hanging, rejections) = end_each(session, open.clone(), commit, true).await?;
+    let (mut hanging, rejections) = end_each(session, open.clone(), commit, *accept_loss, true).await?;
+    check_no_unproven_commit(producer, &rejections)?;
     if !commit && rejections.contains(&HangingCheck::ContradictsStore) {
         // The store proves a commit only in the partitions that have uploaded, but that outcome binds the others too.
-        let (committable, _) = Box::pin(end_each(session, open, true, true)).await?;
+        let (committable, _) = Box::pin(end_each(session, open, true, false, true)).await?;
         hanging = exclude_committed(&hanging, &committable);
     }
     if !rejections.is_empty() && (commit || hanging.is_empty()) {
@@ -242,7 +243,9 @@ async fn end_unknown(
                 );
             }
         };
-        partitions = log_outcome(end_each(session, hanging, commit, false), log).await?.0.len();
+        let (ended, rejections) = log_outcome(end_each(session, hanging, commit, *accept_loss, false), log).await?;
+        check_no_unproven_commit(producer, &rejections)?;
+        partitions = ended.len();
         if commit && partitions < hanging_count {
             let skipped = hanging_count - partitions;
             let message = format!("the transaction no longer hangs in {skipped} of its {hanging_count} partitions");
@@ -252,6 +255,19 @@ async fn end_unknown(
     let state = "Unknown".to_owned();
     let partitions = partitions as u32;
     Ok(TransactionSummary { state, producer_id: producer.0, producer_epoch: -1, partitions, ..Default::default() })
+}
+
+/// Fails if a recorded commit fits the transaction in any partition, because that outcome binds the others too.
+fn check_no_unproven_commit(producer: ProducerId, rejections: &[HangingCheck]) -> Result<(), Status> {
+    if !rejections.contains(&HangingCheck::UnprovenCommit) {
+        return Ok(());
+    }
+    let message = format!("the coordinator has recorded a commit which fits this transaction of producer {producer}");
+    let hints = [
+        "run `dohle transaction commit` with the same options",
+        "if a clone of this cluster wrote the adopted log, add --accept-loss to abort the transaction",
+    ];
+    Err(Status::failed_precondition(join_hints(message, hints)))
 }
 
 fn explain_rejections(producer: ProducerId, is_commit: bool, rejections: &[HangingCheck]) -> String {
@@ -294,15 +310,16 @@ async fn end_each(
     session: &RelaySession,
     open: OpenTransactions,
     is_commit: bool,
+    accept_loss: bool,
     validate_only: bool,
 ) -> Result<(OpenTransactions, Vec<HangingCheck>), ClientError> {
     let mut hanging = Vec::new();
     let mut rejections = Vec::new();
     for (partition, state) in open {
-        match session.cluster.end_if_hanging(&partition, &state, is_commit, validate_only).await? {
+        match session.cluster.end_if_hanging(&partition, &state, is_commit, accept_loss, validate_only).await? {
             HangingCheck::Passed => hanging.push((partition, state)),
             HangingCheck::Ongoing => {}
-            rejection @ (HangingCheck::Refused | HangingCheck::ContradictsStore) => rejections.push(rejection),
+            rejection => rejections.push(rejection),
         }
     }
     Ok((hanging, rejections))

@@ -48,7 +48,8 @@ isolation.level=read_committed skip the aborted records. The command fails if th
 while the prompt waits. With --yes, which a script must pass, it aborts whichever transaction is open.
 
 If a transaction hangs and its outcome is unknown, its partition's leader logs transaction.outcome_unknown. Abort such
-a transaction with the producer id and the topic from that event.
+a transaction with the producer id and the topic from that event. If the leader logs transaction.commit_unproven
+instead, commit the transaction, or add --accept-loss if a clone of this cluster wrote the adopted log.
 
 Examples:
   dohle transaction abort payments-1
@@ -64,6 +65,9 @@ Examples:
         /// Topic in which that producer's transaction is open
         #[arg(long, requires = "producer_id")]
         topic: Option<String>,
+        /// Abort an adopted transaction even if its coordinator has recorded a commit which fits it
+        #[arg(long, requires = "producer_id", conflicts_with = "id")]
+        accept_loss: bool,
         /// Run the checks without changing anything
         #[arg(long)]
         dry_run: bool,
@@ -73,9 +77,9 @@ Examples:
     },
     /// Commit a hanging transaction whose outcome is unknown
     #[command(after_help = "\
-Take the producer id and the topic from the event transaction.outcome_unknown. Commit only if the producer committed
-all of the transaction's records, because consumers with isolation.level=read_committed then receive them. A script
-must pass --yes.
+Take the producer id and the topic from the event transaction.outcome_unknown or transaction.commit_unproven. Commit
+only if the producer committed all of the transaction's records, because consumers with isolation.level=read_committed
+then receive them. A script must pass --yes.
 
 Examples:
   dohle transaction commit --producer-id 4503599627370496 --topic orders")]
@@ -111,11 +115,18 @@ pub(super) async fn run(
             let transaction = admin.call(client.describe(DescribeTransactionRequest { transactional_id: id })).await?;
             Ok(render(&transaction, output, format_details))
         }
-        TransactionCommand::Abort { producer_id: Some(producer_id), topic: Some(topic), dry_run, yes, .. } => {
+        TransactionCommand::Abort {
+            producer_id: Some(producer_id),
+            topic: Some(topic),
+            accept_loss,
+            dry_run,
+            yes,
+            ..
+        } => {
             let transaction = format!("the transaction of producer {producer_id} in topic {}", printable(&topic));
             let warning = format!("an abort discards {transaction}, which may have been committed elsewhere");
             console.confirm_always(&warning, yes || dry_run)?;
-            let unknown = Some(UnknownTransaction { producer_id, topic, commit: false });
+            let unknown = Some(UnknownTransaction { producer_id, topic, commit: false, accept_loss });
             let request = AbortTransactionRequest { unknown, validate_only: dry_run, ..Default::default() };
             let before = admin.call(client.abort(request)).await?;
             let verb = if dry_run { "dry run: would abort" } else { "aborted" };
@@ -125,7 +136,7 @@ pub(super) async fn run(
             let transaction = format!("the transaction of producer {producer_id} in topic {}", printable(&topic));
             let warning = format!("a commit lets consumers read {transaction}, which may have been aborted elsewhere");
             console.confirm_always(&warning, yes || dry_run)?;
-            let unknown = Some(UnknownTransaction { producer_id, topic, commit: true });
+            let unknown = Some(UnknownTransaction { producer_id, topic, commit: true, accept_loss: false });
             let request = AbortTransactionRequest { unknown, validate_only: dry_run, ..Default::default() };
             let before = admin.call(client.abort(request)).await?;
             let verb = if dry_run { "dry run: would commit" } else { "committed" };

@@ -30,6 +30,8 @@ pub(crate) enum HangingCheck {
     Refused,
     /// The remote store has the other outcome for the uploaded records of the transaction.
     ContradictsStore,
+    /// The transaction was adopted, and its coordinator has recorded a commit which fits it.
+    UnprovenCommit,
 }
 
 /// The timeout of a coordinator request.
@@ -164,6 +166,7 @@ impl KafkaCluster {
         partition: &TopicPartition,
         open: &ProducerState,
         is_commit: bool,
+        accept_loss: bool,
         validate_only: bool,
     ) -> Result<HangingCheck, ClientError> {
         let partition_indexes = vec![partition.index.0];
@@ -176,6 +179,7 @@ impl KafkaCluster {
             coordinator_epoch: open.coordinator_epoch,
             transaction_result: is_commit,
             if_hanging: true,
+            accept_loss,
             validate_only,
             topics: vec![topic],
             ..Default::default()
@@ -187,6 +191,7 @@ impl KafkaCluster {
         match result.error_code {
             ErrorCode::ConcurrentTransactions => Ok(HangingCheck::Ongoing),
             ErrorCode::InvalidTxnState if result.is_contradicted => Ok(HangingCheck::ContradictsStore),
+            ErrorCode::InvalidTxnState if result.has_commit => Ok(HangingCheck::UnprovenCommit),
             ErrorCode::InvalidTxnState => Ok(HangingCheck::Refused),
             code => check_code(partition, code).map(|()| HangingCheck::Passed),
         }

@@ -93,6 +93,11 @@ pub enum PartitionError {
     RemoteUnavailable,
     #[error("the remote store has the other outcome for the uploaded records of this transaction")]
     ContradictsStore,
+    #[error(
+        "the coordinator has recorded a commit which fits this adopted transaction; run `dohle transaction commit` \
+         unless a clone wrote the log"
+    )]
+    UnprovenCommit,
     /// An error from the coordinator that stores its state in this partition.
     #[error("the coordinator that owns this partition rejected the request")]
     Coordinator { code: ErrorCode },
@@ -201,7 +206,9 @@ impl PartitionError {
             Self::RequestTimedOut | Self::PossibleRetry { .. } => ErrorCode::RequestTimedOut,
             Self::OutOfOrderSequence { .. } => ErrorCode::OutOfOrderSequenceNumber,
             Self::InvalidProducerEpoch => ErrorCode::InvalidProducerEpoch,
-            Self::UnknownTransaction | Self::OutsideTransaction | Self::ContradictsStore => ErrorCode::InvalidTxnState,
+            Self::UnknownTransaction | Self::OutsideTransaction | Self::ContradictsStore | Self::UnprovenCommit => {
+                ErrorCode::InvalidTxnState
+            }
             Self::CoordinatorFenced { .. } => ErrorCode::TransactionCoordinatorFenced,
             // The condition is temporary, but librdkafka treats THROTTLING_QUOTA_EXCEEDED as fatal when producing.
             // Every client retries NOT_ENOUGH_REPLICAS and knows that nothing was written.

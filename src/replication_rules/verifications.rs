@@ -45,6 +45,9 @@ pub(crate) struct Verifications {
     count: u64,
     /// The open transactions whose outcomes were unknown at their last check.
     unknown: BTreeMap<ProducerId, UnknownOutcome>,
+    /// The adopted transactions that a recorded commit fits. A coordinator may report that only once, so an entry
+    /// outlasts the leader epoch.
+    unproven_commits: BTreeMap<ProducerId, UnendedTransaction>,
 }
 
 #[derive(Debug)]
@@ -122,6 +125,15 @@ impl Verifications {
     pub fn remove(&mut self, producer: ProducerId) {
         self.entries.retain(|entry| entry.guard.producer != producer);
         self.unknown.remove(&producer);
+        self.unproven_commits.remove(&producer);
+    }
+
+    pub fn record_unproven_commit(&mut self, open: UnendedTransaction) {
+        self.unproven_commits.insert(open.producer, open);
+    }
+
+    pub fn has_unproven_commit(&self, open: UnendedTransaction) -> bool {
+        self.unproven_commits.get(&open.producer) == Some(&open)
     }
 
     /// Records whether the last check has found the outcome of `open` to be unknown.

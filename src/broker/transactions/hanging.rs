@@ -32,7 +32,7 @@ use crate::base::turns::run_for;
 use crate::broker::TRANSACTION_STATE;
 use crate::broker::peers::connections::parse_topic_id;
 use crate::coordinator::transaction::{
-    OpenTransaction, OperatorMarker, PartitionId, ProducerIdAndEpoch, TxnCoordinatorShard, Verdict,
+    OpenTransaction, OperatorMarker, ProducerIdAndEpoch, TxnCoordinatorShard, Verdict,
 };
 use crate::grpc::peer::{
     self as proto, CheckTransactionsReply, CheckTransactionsRequest, KnownTransaction, TransactionOutcome,
@@ -158,16 +158,21 @@ impl Transactions<'_> {
     }
 
     /// Appends an operator's marker, unless a coordinator is going to end the transaction or may know another outcome.
+    /// Set `accept_loss` to abort an adopted transaction although a recorded commit fits it.
     pub(super) async fn end_if_hanging(
         self,
         partition: &Arc<Partition>,
         marker: TransactionMarker,
+        accept_loss: bool,
         validate_only: bool,
     ) -> Result<(), PartitionError> {
         partition.require_leader()?;
         partition.check_local_marker(marker.producer)?;
         let open = partition.open_transaction(marker.producer).ok_or(PartitionError::UnknownTransaction)?;
         let (known, have_all_responded) = self.query_coordinators(&[(Arc::clone(partition), open)], true).await;
+        if !marker.is_commit && !accept_loss && partition.has_unproven_commit(open) {
+            return Err(PartitionError::UnprovenCommit);
+        }
         let error = match known.get(&0) {
             Some(known) if known.outcome.is_some_and(|outcome| outcome.is_commit == marker.is_commit) => None,
             Some(known) if known.is_ongoing => Some(ErrorCode::ConcurrentTransactions),
@@ -229,10 +234,20 @@ impl Transactions<'_> {
     ) -> (BTreeMap<u32, KnownTransaction>, bool) {
         let transactions = open.iter().map(to_proto).collect();
         let owner = open.first().map(|(partition, _)| self.topic_owner(partition)).unwrap_or_default();
-        self.send_checks(&owner, transactions, confirm_leadership).await
+        let (mut known, have_all_responded) = self.send_checks(&owner, transactions, confirm_leadership).await;
+
+        // An unproven commit leaves the outcome unknown. The partition remembers it, because the coordinator forgets it
+        // when a marker is left out or the producer restarts.
+        for (position, (partition, transaction)) in (0..).zip(open) {
+            if known.get(&position).is_some_and(|it| it.has_unproven_commit) {
+                known.remove(&position);
+                partition.record_unproven_commit(*transaction);
+            }
+        }
+        (known, have_all_responded)
     }
 
-    /// Sends the transactions to all coordinators, and returns the same as [`Self::query_coordinators`].
+    /// Sends the transactions to all coordinators, and returns their verdicts and whether all have responded.
     async fn send_checks(
         self,
         owner: &Owner,
@@ -336,10 +351,6 @@ impl Transactions<'_> {
         let mut reply = CheckTransactionsReply::default();
         for (shard, result) in shards.iter().zip(join_all(results).await) {
             let Ok(Ok(verdicts)) = result else { continue };
-            let unproven = open.iter().zip(&verdicts).filter(|(_, verdict)| **verdict == Verdict::UnprovenCommit);
-            for (transaction, _) in unproven.take(MAX_LOGGED_UNKNOWN) {
-                self.report_unproven_commit(transaction.partition, transaction.producer.id);
-            }
             reply.coordinators.push(shard.partition.index.0);
             reply.known.extend((0..).zip(verdicts).filter_map(|(position, verdict)| to_known(position, verdict)));
         }
@@ -368,20 +379,6 @@ impl Transactions<'_> {
         );
     }
 
-    /// Reports that a coordinator has recorded a commit which fits an adopted transaction. The operator needs that to
-    /// decide, and the coordinator forgets it as soon as the producer restarts.
-    pub(super) fn report_unproven_commit(self, (topic, index): PartitionId, producer: ProducerId) {
-        let image = self.broker.image();
-        let Some(topic) = image.topics().get(topic) else { return };
-        warn!(
-            event = "transaction.commit_unproven",
-            topic = %topic.name,
-            partition = %index,
-            producer_id = producer.0,
-            "found the commit of an adopted transaction; run `dohle transaction commit` unless a clone wrote the log"
-        );
-    }
-
     /// Reports a transaction that stays open until an operator ends it.
     pub(super) fn report_unknown(self, (partition, open): &LocalTransaction) {
         // The transaction may have ended in the ordinary way while the request was in flight.
@@ -389,6 +386,17 @@ impl Transactions<'_> {
             return;
         }
         self.count_unknown_outcome();
+        if partition.has_unproven_commit(*open) {
+            warn!(
+                event = "transaction.commit_unproven",
+                topic = %partition.name,
+                partition = %partition.index,
+                producer_id = open.producer.0,
+                first_offset = %open.first_offset,
+                "found the commit of an adopted transaction; run `dohle transaction commit` unless a clone wrote it"
+            );
+            return;
+        }
         warn!(
             event = "transaction.outcome_unknown",
             topic = %partition.name,
@@ -434,8 +442,8 @@ fn from_proto(open: &proto::OpenTransaction) -> Result<OpenTransaction, Status> 
 
 fn to_known(position: u32, verdict: Verdict) -> Option<KnownTransaction> {
     let outcome = match verdict {
-        Verdict::Unknown | Verdict::UnprovenCommit => return None,
-        Verdict::Ongoing | Verdict::Pending => None,
+        Verdict::Unknown => return None,
+        Verdict::UnprovenCommit | Verdict::Ongoing | Verdict::Pending => None,
         Verdict::Ended(marker) => Some(TransactionOutcome {
             is_commit: marker.is_commit,
             producer_epoch: marker.epoch.0.into(),
@@ -443,5 +451,6 @@ fn to_known(position: u32, verdict: Verdict) -> Option<KnownTransaction> {
             transaction_version: marker.version.into(),
         }),
     };
-    Some(KnownTransaction { position, outcome, is_ongoing: verdict == Verdict::Ongoing })
+    let has_unproven_commit = verdict == Verdict::UnprovenCommit;
+    Some(KnownTransaction { position, outcome, is_ongoing: verdict == Verdict::Ongoing, has_unproven_commit })
 }

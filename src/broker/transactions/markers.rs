@@ -223,8 +223,8 @@ impl Transactions<'_> {
         let found = self.find_partition(&topic.name, (TopicId(topic.topic_id), target.index));
         let mut outcome = match &found {
             Ok(partition) if request.if_hanging => {
-                let ended = Box::pin(self.end_if_hanging(partition, marker, request.validate_only)).await;
-                ended.map(|()| MarkerOutcome::Settled)
+                let ending = self.end_if_hanging(partition, marker, request.accept_loss, request.validate_only);
+                Box::pin(ending).await.map(|()| MarkerOutcome::Settled)
             }
             Ok(partition) => self.append_marker(partition, coordinator, marker, target.evidence).await,
             Err(error) => Err(error.clone()),
@@ -239,13 +239,15 @@ impl Transactions<'_> {
 
         let is_left_out = matches!(outcome, Ok(MarkerOutcome::LeftOut(_)));
         let is_contradicted = request.if_hanging && matches!(outcome, Err(PartitionError::ContradictsStore));
+        let has_commit = request.if_hanging && matches!(outcome, Err(PartitionError::UnprovenCommit));
         let (error_code, end) = match outcome {
             Ok(MarkerOutcome::Written(end) | MarkerOutcome::LeftOut(end)) => (ErrorCode::None, Some(end)),
             Ok(MarkerOutcome::Settled) => (ErrorCode::None, None),
             Ok(MarkerOutcome::Unconfirmed(end)) => (ErrorCode::ConcurrentTransactions, Some(end)),
             Err(error) => (error.logged_code(API, client, &topic.name, target.index.0), None),
         };
-        WritableTxnMarkerPartitionResult { is_left_out, is_contradicted, ..to_result(target.index, error_code, end) }
+        let result = to_result(target.index, error_code, end);
+        WritableTxnMarkerPartitionResult { has_commit, is_contradicted, is_left_out, ..result }
     }
 
     /// Returns the ends of the open transactions that a marker without an epoch bump would end, if the controller then
@@ -334,7 +336,7 @@ impl Transactions<'_> {
             }
             if !has_ended {
                 if marker.is_commit && !is_earlier(&open) && fits_after_loss(partition, &open, &marker, evidence) {
-                    self.report_unproven_commit((partition.topic, partition.index), marker.producer);
+                    partition.record_unproven_commit(open);
                 }
                 self.refuse_producers(vec![(Arc::clone(partition), open)]);
                 if coordinator.0 < 0 {
@@ -350,6 +352,11 @@ impl Transactions<'_> {
 
         let open = partition.open_transaction(marker.producer);
         if coordinator.0 < 0 {
+            // Kafka's tool takes any adopted transaction for a hanging one, although its commit may be recorded.
+            if !marker.is_commit && open.is_some_and(|open| partition.is_adopted(&open)) {
+                Box::pin(self.end_if_hanging(partition, marker, false, false)).await?;
+                return Ok(MarkerOutcome::Settled);
+            }
             return Box::pin(self.append_operator_marker(partition, open, marker)).await.map(MarkerOutcome::Written);
         }
 
@@ -502,7 +509,7 @@ fn fits_after_loss(
         return open.epoch < marker.epoch;
     }
 
-    // Only the position of the previous marker matters here, because the result decides nothing.
+    // Only the position of the previous marker matters here, because the result ends no transaction.
     let end = LogEnd::EMPTY;
     let evidence = MarkerEvidence { led: Some(end), ..evidence };
     open.epoch == marker.epoch && partition.accepts_evidence(marker.producer, end, &evidence)

@@ -129,6 +129,18 @@ impl Partition {
         }
     }
 
+    /// Records that a coordinator's commit fits the adopted transaction `open`, unless that has grown or ended.
+    pub(crate) fn record_unproven_commit(&self, open: UnendedTransaction) {
+        let mut state = self.lock();
+        if state.producers.open_transaction(open.producer) == Some(open) {
+            state.verifications.record_unproven_commit(open);
+        }
+    }
+
+    pub(crate) fn has_unproven_commit(&self, open: UnendedTransaction) -> bool {
+        self.lock().verifications.has_unproven_commit(open)
+    }
+
     /// Lists the open transactions whose outcomes are unknown, if this replica leads. Returns `None` while the
     /// partition is locked, as by a hung write.
     pub(crate) fn try_list_unknown_outcomes(&self) -> Option<Vec<UnendedTransaction>> {

@@ -434,7 +434,8 @@ fn describe_abort(call: &Call, request: &proto::AbortTransactionRequest) {
     match &request.unknown {
         Some(unknown) => {
             let outcome = if unknown.commit { ", commit" } else { "" };
-            call.add(&topic(&unknown.topic), &format!("producer {}{outcome}", unknown.producer_id));
+            let loss = if unknown.accept_loss { ", accepting loss" } else { "" };
+            call.add(&topic(&unknown.topic), &format!("producer {}{outcome}{loss}", unknown.producer_id));
         }
         None => call.add(&resource_name(ResourceType::TransactionalId, &request.transactional_id), ""),
     }

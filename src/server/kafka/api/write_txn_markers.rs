@@ -9,7 +9,8 @@
 //! `dohle transaction abort` sends, also CONCURRENT_TRANSACTIONS if the transaction is ongoing, INVALID_TXN_STATE if it
 //! does not hang or has another outcome, and INVALID_REQUEST for more than one partition. A dry run without that tag
 //! also gets INVALID_REQUEST. POLICY_VIOLATION for a mirrored topic; NOT_ENOUGH_REPLICAS while it is being promoted, or
-//! if no controller confirms that it is still mirrored.
+//! if no controller confirms that it is still mirrored. The abort of an adopted transaction is checked as if it had the
+//! tag, and gets INVALID_TXN_STATE if a recorded commit fits the transaction.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
