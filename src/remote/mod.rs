@@ -84,6 +84,10 @@
 //!   clock object's time. Until its fork marker exists, a resumed copy thus writes only lists that its original had
 //!   decided on.
 //!
+//!   A copy that is resumed at once has fresh claims. A list therefore drops records, by a higher start or by fewer
+//!   segments, only after a claim that began after their deletion has been verified. Two running copies meet at that
+//!   claim. Until then a list keeps the earlier start, and an upload that continues no remote segment waits.
+//!
 //!   Each segment list records the number of its writer's claim. Before an operator claims a foreign directory, the
 //!   cluster writes a *takeover*, which names its current lists and is never deleted. No leader adopts another list
 //!   from before that claim, unless the cluster did not know the topic or had yet to look for the partition's lists.

@@ -28,7 +28,7 @@ pub struct SegmentList {
     /// The number of the writer's claim, which shows whether the list is older than a takeover (T8). It is 0 for a list
     /// that a restore has written.
     pub claim: u64,
-    /// The partition's start when this list was written. The metadata may have a later one.
+    /// The last start that a claim had confirmed when this list was written (T8). The metadata may have a later one.
     pub start: Offset,
     /// The leader epochs of the segments' records, oldest first.
     pub epochs: Vec<EpochStart>,

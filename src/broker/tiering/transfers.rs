@@ -67,7 +67,7 @@ impl<'a> Attempt<'a> {
     }
 
     pub async fn shorten_list(&self) -> Result<Written, JobError> {
-        let start = self.context.partition.start();
+        let start = self.context.partition.start().min(self.context.job.confirmed_start);
         let claim = self.check_fresh_claims().await?;
         let previous = self.load_list().await?;
         self.write_list(claim, previous, start, None).await
@@ -84,6 +84,14 @@ impl<'a> Attempt<'a> {
         let epoch = self.context.job.leader_epoch;
         let start = partition.start();
         let from = self.log.map_or(start, |log| log.end().max(start));
+
+        // T8: the list keeps an earlier start until a claim has confirmed this one. That takes a list to continue.
+        let list_start = start.min(self.context.job.confirmed_start);
+        let continues_list = self.log.is_some_and(|log| log.has_records() && log.end() == from);
+        if list_start < start && !continues_list {
+            return Err(JobError::Outdated);
+        }
+
         let worker = partition.export_worker();
         let begun = timeout(DISK_TIMEOUT, worker.compute(move || partition.begin_export(epoch, from))).await;
         let begun = begun.map_err(|_| JobError::Other(HintedError::new("the partition's disk does not respond")))?;
@@ -102,8 +110,8 @@ impl<'a> Attempt<'a> {
         let uploaded = self.access.run(async move { Box::pin(export.upload(&access, id)).await }).await;
         let added = uploaded.ok_or(JobError::Outdated)??;
 
-        // The start may have moved during the upload. The commit keeps the later one, and the next list records it.
-        self.write_list(claim, previous, start, Some(added)).await
+        // The metadata may have a later start. The commit keeps that one, and a later list records it.
+        self.write_list(claim, previous, list_start, Some(added)).await
     }
 
     /// Looks for a segment list that lost metadata had committed, and returns it with the start that it implies.

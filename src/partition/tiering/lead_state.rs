@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::confirmed_start::ConfirmedStart;
 use super::plan::{ListExcerpt, MetadataChange, Obstacle, Transfer};
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
@@ -21,6 +22,8 @@ pub struct TieringJob {
     pub leader_epoch: LeaderEpoch,
     /// The version of the remote log for which the job was planned.
     pub version: Option<UploadId>,
+    /// The highest start that a new segment list may have, unless the current one has a higher one (T8).
+    pub confirmed_start: Offset,
     pub kind: TieringJobKind,
 }
 
@@ -69,6 +72,7 @@ pub(in crate::partition) struct Progress {
     /// A segment list for the next run of the planner, which releases it.
     pub list: Option<Arc<SegmentList>>,
     pub excerpt: Option<ListExcerpt>,
+    pub confirmed_start: ConfirmedStart,
     /// Whether a retention check has begun, and waits for the segment list.
     pub is_checking: bool,
     /// The time from which a retention check may find something to do.

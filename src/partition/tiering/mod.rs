@@ -15,6 +15,7 @@ mod agreement;
 pub(crate) mod cache;
 mod chunk;
 mod chunk_table;
+mod confirmed_start;
 pub(crate) mod export;
 mod lead;
 pub(super) mod lead_state;
@@ -69,7 +70,12 @@ impl Partition {
     /// leader knows every upload that its predecessors have committed (T6).
     pub fn update_remote_log(self: &Arc<Self>, image: &Image) {
         let remote = image.remote().live_log(self.topic, self.index);
-        if remote == self.remote_log() {
+        let is_unchanged = {
+            let mut state = self.lock();
+            state.remote_index = image.applied();
+            state.remote == remote
+        };
+        if is_unchanged {
             return;
         }
         self.with_state(|state, effects| {

@@ -31,6 +31,8 @@ pub(in crate::partition) struct Situation<'a> {
     pub last_stable: Offset,
     /// The highest start that a client, a mirror or retention has requested.
     pub requested_start: Offset,
+    /// The highest start that a later claim has confirmed, so that a segment list may have it (T8).
+    pub confirmed_start: Offset,
     pub remote: Option<RemoteLog>,
     /// The segments of the list that `remote` names, if it has just been loaded.
     pub list: Option<&'a [RemoteSegment]>,
@@ -99,7 +101,7 @@ pub enum Transfer {
     LoadList,
     /// Uploads the next remote segment. The local segment that it comes from has this many bytes.
     Upload { bytes: u64 },
-    /// Writes a segment list without the segments before the start, so that the keeper can delete them (T9).
+    /// Writes a segment list without the segments before the confirmed start, so that the keeper can delete them (T9).
     ShortenList,
 }
 
@@ -120,6 +122,8 @@ pub(in crate::partition) enum Obstacle {
     Uncommitted,
     #[error("the transaction that began at offset {0} is still open")]
     OpenTransaction(Offset),
+    #[error("the records before offset {0} were deleted, so the upload waits for the cluster's next claim")]
+    UnconfirmedStart(Offset),
 }
 
 /// The effect that one retention policy would have.
@@ -289,6 +293,11 @@ impl Situation<'_> {
             let is_committed = first.end <= self.high_watermark;
             return Err(if is_committed { Obstacle::OpenTransaction(self.last_stable) } else { Obstacle::Uncommitted });
         }
+
+        // T8: a segment that continues no other one begins at the start, so its list cannot keep an earlier start.
+        if self.visible_segments().is_none() && self.confirmed_start < from {
+            return Err(Obstacle::UnconfirmedStart(from));
+        }
         Ok(Some(first.bytes))
     }
 
@@ -310,7 +319,7 @@ impl Situation<'_> {
     }
 
     fn is_list_too_long(&self) -> bool {
-        let has_passed = self.visible_segments().is_some_and(|segments| segments.first_end <= self.committed_start());
+        let has_passed = self.visible_segments().is_some_and(|segments| segments.first_end <= self.confirmed_start);
         has_passed && self.is_enabled
     }
 

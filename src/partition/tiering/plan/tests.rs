@@ -37,6 +37,8 @@ struct Case {
     high_watermark: i64,
     last_stable: i64,
     requested_start: i64,
+    /// `None` if a claim has confirmed the current start.
+    confirmed_start: Option<i64>,
     remote: Option<RemoteLog>,
     list: Vec<RemoteSegment>,
     has_list: bool,
@@ -107,6 +109,7 @@ impl Case {
             high_watermark: end,
             last_stable: end,
             requested_start: 0,
+            confirmed_start: None,
             remote: (!list.is_empty()).then_some(log),
             list,
             has_list: false,
@@ -187,6 +190,10 @@ impl Case {
         Self { requested_start, ..self }
     }
 
+    fn confirmed_to(self, start: i64) -> Self {
+        Self { confirmed_start: Some(start), ..self }
+    }
+
     /// Returns the partition after a run that had the segment list, once its decisions have taken effect.
     fn after_run_with_list(self) -> Self {
         let plan = self.clone().listed().plan();
@@ -195,6 +202,7 @@ impl Case {
     }
 
     fn plan(&self) -> Plan {
+        let start = self.remote.map_or(self.local_start, |remote| remote.start.0);
         let situation = Situation {
             now: WallMillis(NOW),
             is_check_due: self.is_check_due,
@@ -207,6 +215,7 @@ impl Case {
             high_watermark: Offset(self.high_watermark),
             last_stable: Offset(self.last_stable),
             requested_start: Offset(self.requested_start),
+            confirmed_start: Offset(self.confirmed_start.unwrap_or(start)),
             remote: self.remote,
             list: self.has_list.then_some(self.list.as_slice()),
             excerpt: self.excerpt,
@@ -335,6 +344,25 @@ fn closed_segments_are_uploaded_unless_something_is_in_the_way() {
             Some(ShortenList),
             Some(Obstacle::CopyDisabled),
         ),
+    ];
+    for (name, case, transfer, obstacle) in cases {
+        let plan = case.plan();
+        assert_eq!((plan.transfer, plan.obstacle), (transfer, obstacle), "{name}");
+    }
+}
+
+#[test]
+fn no_list_drops_records_before_a_claim_has_confirmed_their_deletion() {
+    let upload = Some(Upload { bytes: 1_000 });
+    let waiting = |start| Some(Obstacle::UnconfirmedStart(Offset(start)));
+    let cases = [
+        ("no segment may go yet", Case::steady().starting_at(300).confirmed_to(99), None, None),
+        ("one segment may go", Case::steady().starting_at(300).confirmed_to(100), Some(ShortenList), None),
+        ("an upload continues the list", Case::behind().starting_at(300).confirmed_to(0), upload, None),
+        ("an upload would replace the list", Case::behind().starting_at(520).confirmed_to(500), None, waiting(520)),
+        ("it may replace the list", Case::behind().starting_at(520).confirmed_to(520), upload, None),
+        ("the first upload after a deletion", Case::fresh().confirmed_to(0), None, waiting(300)),
+        ("the first upload of a whole log", Case::new(0..0, &[0, 100, 150]).confirmed_to(0), upload, None),
     ];
     for (name, case, transfer, obstacle) in cases {
         let plan = case.plan();
