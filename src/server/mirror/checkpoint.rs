@@ -439,6 +439,8 @@ impl Checkpoints {
             return Ok(None);
         }
 
+        // The search goes on without a broker that does not list its replicas, but the timeout closes its connection.
+        Box::pin(self.brokers.reconnect(round.source)).await?;
         let ends = self.brokers.read_boundaries(&layout, &names, Boundary::End).await?;
         let loss_index = image.mirrors().local_loss(mirror.id).map(|loss| loss.index);
         Ok(Some(Checkpoint { began_at, loss_index, scope, layout, starts, ends, groups }))

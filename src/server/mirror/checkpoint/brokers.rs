@@ -76,6 +76,14 @@ impl SourceBrokers {
         result
     }
 
+    /// Like [`Self::connect`], but sends no request while all connections are open.
+    pub(super) async fn reconnect(&mut self, source: &KafkaCluster) -> Result<(), HintedError> {
+        if self.0.values().all(BrokerConnection::is_open) {
+            return Ok(());
+        }
+        self.connect(source).await
+    }
+
     /// Returns a copy of `request` for each broker.
     pub(super) fn for_each<R: Clone>(&self, request: &R) -> Vec<(NodeId, R)> {
         self.0.keys().map(|node| (*node, request.clone())).collect()
@@ -321,4 +329,32 @@ pub(super) fn check_code(subject: impl std::fmt::Display, code: ErrorCode) -> Re
 
 fn no_offset(partition: &TopicPartition) -> HintedError {
     HintedError::new(format!("the source reported no offset for {partition}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::task::yield_now;
+
+    use super::*;
+    use crate::client::tests::broker::MockBrokers;
+    use crate::client::tests::cluster;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_reading_goes_on_after_a_timeout_has_closed_a_connection() {
+        let source = cluster(&MockBrokers::new());
+        let mut brokers = SourceBrokers::default();
+        brokers.connect(&source).await.unwrap();
+
+        // A request that times out does the same.
+        let closed = brokers.connection(NodeId(1)).unwrap().clone();
+        closed.close();
+        while closed.is_open() {
+            yield_now().await;
+        }
+        let request = MetadataRequest::default();
+        assert!(closed.call(&request, REQUEST_TIMEOUT).await.is_err());
+
+        brokers.reconnect(&source).await.unwrap();
+        brokers.connection(NodeId(1)).unwrap().call(&request, REQUEST_TIMEOUT).await.unwrap();
+    }
 }
