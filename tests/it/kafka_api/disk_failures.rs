@@ -188,6 +188,8 @@ fn corrupt_replica_with_an_unknown_end_is_left_untouched_and_reported_offline() 
         [(0, vec![1]), (1, vec![])],
         "Metadata should list the replica as offline"
     );
+    let listed = wire.call_latest(&DescribeLogDirsRequest { topics: None, ..Default::default() });
+    assert!(listed.has_offline_replicas, "a mirror should learn that the list of replicas is incomplete");
 
     let topics = vec![DeleteTopicState { topic_id: id, ..Default::default() }];
     wire.call_latest(&DeleteTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() });

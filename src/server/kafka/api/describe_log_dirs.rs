@@ -1,7 +1,10 @@
 //! DescribeLogDirs (35), versions 1-5. Lists this broker's log directories and the sizes of their partitions.
 //!
 //! Both leader and follower replicas are listed, and a null topic list means all partitions. A replica that is moving
-//! is also listed under its target, as a future replica.
+//! is also listed under its target, as a future replica. The logs of strays and of deleted topics are not listed.
+//!
+//! Nor is an offline replica. Kafka fails its whole directory, but here the directory stays in use, so a tagged field
+//! reports to a mirror that the list is incomplete.
 //!
 //! Errors (per directory): KAFKA_STORAGE_ERROR if the directory has failed or its disk is unresponsive.
 
@@ -9,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use crate::broker::{LogDirReport, LogMove};
+use crate::broker::{Broker, LogDirReport, LogMove};
 use crate::kafka_wire::messages::describe_log_dirs::{
     DescribableLogDirTopic, DescribeLogDirsPartition, DescribeLogDirsRequest, DescribeLogDirsResponse,
     DescribeLogDirsResult, DescribeLogDirsTopic,
@@ -27,10 +30,17 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: DescribeLogDirs
         // Only v3+ responses include the error code. Older clients just get an empty result.
         Err(error) => return DescribeLogDirsResponse { error_code: error.code, ..Default::default() },
     };
-    let dirs = context.listener_context().cold_reads.call(move || broker.log_dirs()).await;
+
+    // A replica may go offline, or return, while the directories are described.
+    let has_offline = |broker: &Broker| broker.sample_offline_replicas(0).0 > 0;
+    let had_offline_replicas = has_offline(&broker);
+    let reporter = broker.clone();
+    let dirs = context.listener_context().cold_reads.call(move || reporter.log_dirs()).await;
+    let has_offline_replicas = had_offline_replicas || has_offline(&broker);
+
     let filter = request.topics.as_deref().map(partition_set);
     let results = dirs.iter().map(|dir| describe(dir, filter.as_ref())).collect();
-    DescribeLogDirsResponse { results, ..Default::default() }
+    DescribeLogDirsResponse { results, has_offline_replicas, ..Default::default() }
 }
 
 fn describe(dir: &LogDirReport, filter: Option<&BTreeSet<(&str, i32)>>) -> DescribeLogDirsResult {

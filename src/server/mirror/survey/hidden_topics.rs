@@ -1,11 +1,12 @@
 //! Finds the selected topics that the source hides from the mirror's user.
 //!
 //! A Metadata request for all topics omits those that the user may not describe, and reports no error for them.
-//! DescribeLogDirs needs only Describe on the cluster, and names every replica. A replica can outlive its topic, so a
-//! Metadata request then names each topic that is in doubt.
+//! DescribeLogDirs needs only Describe on the cluster, and names every replica that is online. A replica can outlive
+//! its topic, so a Metadata request then names each topic that is in doubt.
 //!
-//! The source denies a name whether or not the topic exists. A leftover replica under a denied name therefore counts as
-//! a hidden topic, which errs on the safe side. A source without an authorizer hides nothing, and is not searched.
+//! The source denies a name whether or not the topic exists. A deleted topic therefore counts as hidden until every
+//! broker has applied the deletion. It does not count for longer, because neither Kafka nor Dohle lists strays or the
+//! files of deleted topics. A source without an authorizer hides nothing, and is not searched.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -41,6 +42,7 @@ const HIDDEN: &str = "the source hides it; grant the mirror's user Read and Desc
 
 const DENIED: &str = "the source does not list its replicas; grant the mirror's user Describe on the cluster";
 const FAILED_DISK: &str = "a disk of the source has failed; compare the topics of both clusters";
+const OFFLINE_REPLICA: &str = "a replica of the source is offline; repair it, or compare the topics of both clusters";
 const BROKER_DOWN: &str = "a broker of the source is down; start it, or compare the topics of both clusters";
 const SILENT: &str = "a broker of the source did not list its replicas; check that broker and its disks";
 const UNLISTED_BROKERS: &str = "the source does not list brokers that are down; check that all of them are running";
@@ -125,7 +127,7 @@ pub(crate) async fn connect_and_search(
 /// Searches for the topics that `is_missing` accepts. `known` has those that an earlier search has found.
 ///
 /// A broker that does not list its replicas counts as one that is down, so that a disk which hangs there does not hold
-/// back all group offsets. Fails if no broker lists them.
+/// back all group offsets. Fails if no broker lists them. A timeout closes that broker's connection.
 pub(crate) async fn search(
     connections: &BTreeMap<NodeId, BrokerConnection>,
     known: &BTreeSet<Arc<str>>,
@@ -220,6 +222,9 @@ impl Candidates {
                     self.gap = self.gap.or(Some(TOO_MANY));
                 }
             }
+        }
+        if response.has_offline_replicas {
+            self.gap = self.gap.or(Some(OFFLINE_REPLICA));
         }
     }
 
@@ -320,9 +325,13 @@ mod tests {
     }
 
     #[test]
-    fn a_denial_without_an_error_code_or_a_failed_disk_leaves_a_doubt() {
-        let rows =
-            [(DescribeLogDirsResponse::default(), DENIED), (list(&[], ErrorCode::KafkaStorageError), FAILED_DISK)];
+    fn a_denial_without_an_error_code_or_an_unlisted_replica_leaves_a_doubt() {
+        let offline = DescribeLogDirsResponse { has_offline_replicas: true, ..list(&[], ErrorCode::None) };
+        let rows = [
+            (DescribeLogDirsResponse::default(), DENIED),
+            (list(&[], ErrorCode::KafkaStorageError), FAILED_DISK),
+            (offline, OFFLINE_REPLICA),
+        ];
         for (response, reason) in rows {
             let mut candidates = Candidates::default();
             candidates.add(Some(&response), &|_: &str| true);
