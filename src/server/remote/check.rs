@@ -23,7 +23,7 @@ const BLOCKS_PER_READ: usize = 8;
 /// The result of checking one partition.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct PartitionCheck {
-    /// The number of objects that the remote log names and that exist, and their total size.
+    /// The number of objects that the remote log needs and that exist, and their total size.
     pub objects: u64,
     pub bytes: u64,
     pub problems: Vec<Problem>,
@@ -40,7 +40,8 @@ pub struct Problem {
     pub end: Option<Offset>,
 }
 
-/// Checks that every object of a remote log exists and has the right size. With `reads_data`, also verifies every byte.
+/// Checks that the objects that a remote log needs exist and have the right sizes. With `reads_data`, also verifies
+/// every byte.
 ///
 /// The keeper deletes objects that a later version has dropped. So if there are problems and the remote log has changed
 /// in the meantime, the caller should check the new one.
@@ -95,7 +96,9 @@ impl Checker<'_> {
         }
         let list = self.bucket.read_list(self.key, version, segments.list).await;
         let Some(list) = self.note(list)? else { return Ok(()) };
-        for segment in &list.segments {
+
+        // T8: a list keeps deleted segments until a later claim, but a trim gives up their damaged objects at once.
+        for segment in list.segments.iter().filter(|segment| segment.end > log.start) {
             if self.check.problems.len() >= MAX_REPORTS {
                 break;
             }

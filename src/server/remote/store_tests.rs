@@ -394,6 +394,18 @@ async fn the_check_names_each_missing_truncated_or_corrupt_object() {
     assert_eq!(fixture.find_problems(log, false).await, [partition_prefix(KEY)]);
 }
 
+#[tokio::test]
+async fn the_check_ignores_a_deleted_segment_that_the_list_still_names() {
+    let fixture = Fixture::new();
+    let log = fixture.upload(KEY).await;
+    let lost = object_key(KEY, id(20), ObjectKind::Summary);
+    fixture.remove(&lost);
+    assert_eq!(fixture.find_problems(log, true).await, [lost]);
+
+    let trimmed = RemoteLog { start: Offset(2), ..log };
+    assert_eq!(fixture.find_problems(trimmed, true).await, Vec::<String>::new());
+}
+
 /// Returns the reason for which a foreign cluster with this remote log refuses a claim, or an empty text.
 async fn try_claim(fixture: &Fixture, log: Option<RemoteLog>, accepts_loss: bool) -> String {
     let mut image = Image::default();
