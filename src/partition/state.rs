@@ -11,6 +11,7 @@ use super::read::tail_memory::TailShare;
 use super::read::watch::Watches;
 use super::readers::Readers;
 use super::roles::send_queue::StreamQueues;
+use super::tiering::confirmed_start::ConfirmedStart;
 use super::tiering::lead_state::TieringState;
 use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
@@ -100,6 +101,7 @@ pub(super) struct PartitionInner {
     pub(super) maintenance: MaintenanceState,
     /// The index of the last image from which this replica has taken `remote`.
     pub(super) remote_index: MetadataIndex,
+    pub(super) confirmed_start: ConfirmedStart,
     pub(super) tiering: TieringState,
     /// Set when a write fails for lack of disk space. A follower does not reopen its stream until space is freed.
     pub(super) is_disk_full: bool,
@@ -273,6 +275,7 @@ impl Partition {
             has_follower_readers: false,
             maintenance: MaintenanceState::default(),
             remote_index: MetadataIndex(0),
+            confirmed_start: ConfirmedStart::default(),
             tiering: TieringState::default(),
             is_disk_full: false,
             follow_after: Millis(0),

@@ -7,7 +7,8 @@ use crate::base::ids::{MetadataIndex, Offset};
 use crate::base::time::Millis;
 use crate::metadata::remote::{Ownership, RemoteStore};
 
-/// A new leader has confirmed nothing, so its lists keep the start of the current one.
+/// Every replica keeps this across its roles. If each leader began again, elections that are more frequent than claims
+/// would keep every start from being confirmed.
 #[derive(Default)]
 pub(in crate::partition) struct ConfirmedStart {
     offset: Offset,

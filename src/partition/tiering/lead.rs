@@ -114,7 +114,7 @@ impl PartitionInner {
         progress.is_checking |= is_check_due;
         progress.wake_at = None;
         let rolled = self.roll_if_old(partition, &mut progress, leader_epoch, moment, effects);
-        progress.confirmed_start.update(self.start(), self.remote_index, store, moment.now);
+        self.confirm_start(store, moment.now);
         let plan = self.plan_tiering(&mut progress, store, &replicas, moment);
         // Only a move is an order to delete. The start itself falls if the first upload adopts a segment list.
         if plan.start > self.start() {
@@ -172,7 +172,7 @@ impl PartitionInner {
             high_watermark: self.role.high_watermark(),
             last_stable: self.upload_limit(),
             requested_start: self.tiering.requested_start,
-            confirmed_start: progress.confirmed_start.offset(),
+            confirmed_start: self.confirmed_start.offset(),
             remote: self.remote,
             list: list.as_ref().map(|list| list.segments.as_slice()),
             excerpt: progress.excerpt,
@@ -201,7 +201,7 @@ impl PartitionInner {
         let change = plan.change.filter(|_| !is_needless).map(TieringJobKind::Change);
         let transfer = plan.transfer.map(TieringJobKind::Transfer);
         let version = self.remote.and_then(|remote| remote.version);
-        let confirmed_start = progress.confirmed_start.offset();
+        let confirmed_start = self.confirmed_start.offset();
         for (kind, slot) in [(change, &mut progress.changes), (transfer, &mut progress.transfers)] {
             let Some(kind) = kind else {
                 slot.error = None;
@@ -240,7 +240,7 @@ impl PartitionInner {
     fn watch_claims(&self, progress: &mut Progress, now: Millis) {
         let segments = self.remote.and_then(|remote| remote.segments);
         let has_deleted_segment = segments.is_some_and(|segments| segments.first_end <= self.start());
-        if let Some(since) = progress.confirmed_start.pending_since().filter(|_| has_deleted_segment) {
+        if let Some(since) = self.confirmed_start.pending_since().filter(|_| has_deleted_segment) {
             let pause = (now.ms_since(since) / 4).clamp(MIN_POLL_MS, MAX_POLL_MS);
             progress.wake_at = earlier(progress.wake_at, Some(now.plus(pause)));
         }

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::confirmed_start::ConfirmedStart;
 use super::plan::{ListExcerpt, MetadataChange, Obstacle, Transfer};
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
@@ -72,7 +71,6 @@ pub(in crate::partition) struct Progress {
     /// A segment list for the next run of the planner, which releases it.
     pub list: Option<Arc<SegmentList>>,
     pub excerpt: Option<ListExcerpt>,
-    pub confirmed_start: ConfirmedStart,
     /// Whether a retention check has begun, and waits for the segment list.
     pub is_checking: bool,
     /// The time from which a retention check may find something to do.
