@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn callers_share_only_a_write_that_began_after_they_asked() {
+    async fn callers_share_only_a_write_that_began_after_their_call() {
         let shared = SharedWrite::default();
         let results = join_all((0..5).map(|caller| shared.run(fail(caller)))).await;
         let writers = ["0", "1", "1", "1", "1"];
