@@ -1,7 +1,7 @@
 //! Decides how far a segment list may follow the start (T8).
 //!
 //! A recovery adopts the start of a list. A copy that was resumed from a snapshot passes every check until its next
-//! claim, so a start may enter a list only after a claim that began later has been verified.
+//! claim, so a start counts as confirmed only after a claim that began later has been verified.
 
 use crate::base::ids::{MetadataIndex, Offset};
 use crate::base::time::Millis;

@@ -122,8 +122,6 @@ pub(in crate::partition) enum Obstacle {
     Uncommitted,
     #[error("the transaction that began at offset {0} is still open")]
     OpenTransaction(Offset),
-    #[error("the records before offset {0} were deleted, so the upload waits for the cluster's next claim")]
-    UnconfirmedStart(Offset),
 }
 
 /// The effect that one retention policy would have.
@@ -292,11 +290,6 @@ impl Situation<'_> {
         if first.end > self.last_stable {
             let is_committed = first.end <= self.high_watermark;
             return Err(if is_committed { Obstacle::OpenTransaction(self.last_stable) } else { Obstacle::Uncommitted });
-        }
-
-        // T8: a segment that continues no other one begins at the start, so its list cannot keep an earlier start.
-        if self.visible_segments().is_none() && self.confirmed_start < from {
-            return Err(Obstacle::UnconfirmedStart(from));
         }
         Ok(Some(first.bytes))
     }

@@ -352,16 +352,15 @@ fn closed_segments_are_uploaded_unless_something_is_in_the_way() {
 }
 
 #[test]
-fn no_list_drops_records_before_a_claim_has_confirmed_their_deletion() {
+fn an_unconfirmed_deletion_delays_a_shorter_list_but_no_upload() {
     let upload = Some(Upload { bytes: 1_000 });
-    let waiting = |start| Some(Obstacle::UnconfirmedStart(Offset(start)));
     let cases = [
         ("no segment may go yet", Case::steady().starting_at(300).confirmed_to(99), None, None),
         ("one segment may go", Case::steady().starting_at(300).confirmed_to(100), Some(ShortenList), None),
         ("an upload continues the list", Case::behind().starting_at(300).confirmed_to(0), upload, None),
-        ("an upload would replace the list", Case::behind().starting_at(520).confirmed_to(500), None, waiting(520)),
-        ("it may replace the list", Case::behind().starting_at(520).confirmed_to(520), upload, None),
-        ("the first upload after a deletion", Case::fresh().confirmed_to(0), None, waiting(300)),
+        ("an upload replaces the list", Case::behind().starting_at(520).confirmed_to(500), upload, None),
+        ("it does so after a claim", Case::behind().starting_at(520).confirmed_to(520), upload, None),
+        ("the first upload after a deletion", Case::fresh().confirmed_to(0), upload, None),
         ("the first upload of a whole log", Case::new(0..0, &[0, 100, 150]).confirmed_to(0), upload, None),
     ];
     for (name, case, transfer, obstacle) in cases {
