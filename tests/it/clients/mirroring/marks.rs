@@ -1,4 +1,4 @@
-//! Tests the mark that a mirror gets when a topic joins it, and the groups that keep a mark.
+//! Tests the mark that a mirror gets when a topic joins it, and the groups and topics that keep a mark.
 
 use rdkafka::producer::Producer;
 use serde_json::json;
@@ -41,10 +41,10 @@ fn a_topic_that_has_joined_holds_up_a_forced_promotion_and_a_planned_one_waits_f
 }
 
 #[test]
-fn a_group_whose_offsets_cannot_be_stored_keeps_the_mark_until_it_is_excluded() {
+fn a_group_or_a_topic_that_cannot_be_copied_keeps_the_mark_until_it_is_excluded() {
     let settings = [SETTINGS.as_slice(), &["share.coordinator.state.topic.num.partitions=1"]].concat();
-    let source = Cluster::start(1, &settings);
-    let target = Cluster::start(1, &settings);
+    let mut source = Cluster::start(1, &settings);
+    let mut target = Cluster::start(1, &settings);
     create_topic(&source.client(), ORDERS, (1, 1), &[]);
     append(&source, ORDERS, "first");
     commit(&source, GROUP, ORDERS, 1);
@@ -77,4 +77,34 @@ fn a_group_whose_offsets_cannot_be_stored_keeps_the_mark_until_it_is_excluded() 
     run_mirror(&target, "alter", &format!("--exclude-groups {GROUP}")).ok();
     wait_until_caught_up(&target);
     run_mirror(&target, "promote", "--force --dry-run").ok();
+
+    check_taken_name_is_marked(&mut source, &mut target);
+}
+
+/// Gives the source a topic with the name of the target's own `jobs`. The copied offsets may stand for its records.
+fn check_taken_name_is_marked(source: &mut Cluster, target: &mut Cluster) {
+    let reason = "topic jobs has no copy here";
+    create_topic(&source.client(), "jobs", (1, 1), &[]);
+    wait_for_status(target, 1, "the mark names the topic", |status| status["local_loss"]["missing"] == reason);
+    let status = run_mirror(target, "status", "").ok();
+    assert!(status.contains(reason) && !status.contains("has joined the mirror"), "{status}");
+
+    // The offsets of any topic may stand for those records.
+    let cause = "topic jobs is not copied: this cluster has another topic of that name";
+    let attempt = || run_mirror(target, "promote", &format!("{ORDERS} --dry-run"));
+    let outcome = poll_until("the promotion is checked", attempt, |it| it.code == Some(0) || it.err.contains(cause));
+    outcome.assert_fails(REFUSED, cause);
+
+    run_mirror(target, "alter", "--exclude-topics jobs").ok();
+    wait_for_status(target, 1, "the mark ends", |status| status["local_loss"].is_null());
+    run_mirror(target, "alter", "--exclude-topics nothing").ok();
+    wait_for_status(target, 1, "the mark returns", |status| status["local_loss"]["missing"] == reason);
+
+    // Only the mark is left to show that the source had the topic.
+    source.kill(1);
+    target.stop(1);
+    target.restart(1);
+    let attempt = || run_mirror(target, "promote", "--force --yes");
+    let outcome = poll_until("the promotion is checked", attempt, |it| it.code == Some(0) || it.err.contains(reason));
+    outcome.assert_fails(REFUSED, reason);
 }

@@ -4,7 +4,7 @@
 //! - `bad_source.rs`: a source that sends invalid batches, truncates a log or recreates a topic.
 //! - `dead_letters.rs`: a share group whose dead letters wait for a promotion.
 //! - `local_loss.rs`: a copy that is deleted, and nodes that are killed, before a forced promotion.
-//! - `marks.rs`: a topic that joins a mirror, and a group whose offsets cannot be stored.
+//! - `marks.rs`: a topic that joins a mirror, a group whose offsets cannot be stored, and a name that is taken.
 //! - `rate_limit.rs`: the size, the progress and the lag of a first copy that is held back.
 //! - `stale_metadata.rs`: a broker that cannot know whether its mirror has been promoted.
 //! - `from_kafka.rs`: Apache Kafka as the source, and the offline route through `dohle stray adopt`.
