@@ -21,6 +21,7 @@
 //! The output is also missing if the earlier checkpoints have left its topic out. A filter, a local topic of the same
 //! name, or the source's ACLs can cause that. Nothing at the source proves that a topic is new, so every topic that
 //! joins marks the mirror. Only its first topics do not, because a mirror without topics has stored no offsets.
+//! While a selected topic is left out, the coordinator makes the mark name it.
 //!
 //! The loss of a prefix sets no mark, because no mirror copies a prefix again. Retention drops one, and so does
 //! switching tiering off.
@@ -120,15 +121,15 @@ fn find_joined(record: &MetadataRecord) -> Option<MirrorId> {
 }
 
 /// Marks a mirror for a cause that only its coordinator knows, unless it is promoted, or its mark already names exactly
-/// these hidden topics.
-pub(super) fn mark_on_request(draft: &mut Draft<'_>, mirror: MirrorId, hidden_topics: &[String]) {
-    let names = hidden_topics.iter().take(LocalLoss::MAX_TOPICS);
-    let hidden_topics: BTreeSet<Arc<str>> = names.map(|name| Arc::from(name.as_str())).collect();
+/// these missing topics.
+pub(super) fn mark_on_request(draft: &mut Draft<'_>, mirror: MirrorId, missing_topics: &[String]) {
+    let names = missing_topics.iter().take(LocalLoss::MAX_TOPICS);
+    let missing_topics: BTreeSet<Arc<str>> = names.map(|name| Arc::from(name.as_str())).collect();
     let mirrors = draft.image().mirrors();
     let is_unpromoted = mirrors.get(mirror).is_some_and(|mirror| !mirror.is_promoted);
     let earlier = mirrors.local_loss(mirror).cloned();
-    if is_unpromoted && earlier.as_ref().is_none_or(|loss| loss.hidden_topics != hidden_topics) {
-        let loss = Some(LocalLoss { index: draft.env.index, hidden_topics, ..earlier.unwrap_or_default() });
+    if is_unpromoted && earlier.as_ref().is_none_or(|loss| loss.missing_topics != missing_topics) {
+        let loss = Some(LocalLoss { index: draft.env.index, missing_topics, ..earlier.unwrap_or_default() });
         draft.record(MetadataRecord::Mirror(MirrorRecord::LossChanged { mirror, loss }));
     }
 }
@@ -162,7 +163,7 @@ pub(super) fn check_promotion(
             "{loss}, and the mirror has not caught up since. That is possible even if all replicas of a partition were \
              only killed. The copied group offsets may be incomplete, or stand for missing output"
         )
-    } else if !loss.hidden_topics.is_empty() {
+    } else if !loss.missing_topics.is_empty() {
         format!("{loss}. Copied group offsets may stand for records that are not copied")
     } else {
         format!(
@@ -175,6 +176,8 @@ pub(super) fn check_promotion(
     let name = &mirror.name;
     let waiting = if mirror.is_recovered {
         String::new()
+    } else if !loss.missing_topics.is_empty() {
+        format!("If the source works, {}. ", LocalLoss::MISSING_TOPIC_REMEDY)
     } else {
         format!("If the source works, wait for `dohle mirror status {name} --wait`, and try again. ")
     };

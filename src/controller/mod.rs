@@ -302,11 +302,11 @@ pub enum Command {
         node: NodeId,
         partitions: Vec<ProgressReport>,
     },
-    /// Reports that a checkpoint may have left a selected group without offsets, or that the hidden topics have
-    /// changed. A mark that names the same hidden topics stays as it is.
+    /// Reports that a checkpoint may have left a selected group without offsets, or that the missing topics have
+    /// changed. A mark that names the same missing topics stays as it is.
     MarkMirror {
         mirror: MirrorId,
-        hidden_topics: Vec<String>,
+        missing_topics: Vec<String>,
     },
     /// Reports that a checkpoint from after the mirror's mark at `index` is stored. Any other mark stays.
     ClearMirrorLoss {
@@ -550,8 +550,8 @@ fn dispatch_mirror(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Re
             mirrors::report_progress(draft, *node, partitions);
             Ok(Reply::Done)
         }
-        Command::MarkMirror { mirror, hidden_topics } => {
-            mirror_losses::mark_on_request(draft, *mirror, hidden_topics);
+        Command::MarkMirror { mirror, missing_topics } => {
+            mirror_losses::mark_on_request(draft, *mirror, missing_topics);
             Ok(Reply::Done)
         }
         Command::ClearMirrorLoss { mirror, index } => {

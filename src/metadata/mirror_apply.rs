@@ -240,7 +240,7 @@ fn name_digest(mirror: MirrorId, name: &str) -> Digest {
 
 fn loss_digest(mirror: MirrorId, loss: &LocalLoss) -> Digest {
     let digest = Digest::new(DigestKind::LocalLoss).bytes(&mirror.0.0).word(loss.index.0);
-    let digest = loss.hidden_topics.iter().fold(digest, |digest, name| digest.bytes(name.as_bytes()));
+    let digest = loss.missing_topics.iter().fold(digest, |digest, name| digest.bytes(name.as_bytes()));
     loss.topics.iter().fold(digest.word(loss.has_more_topics.into()), |digest, name| digest.bytes(name.as_bytes()))
 }
 

@@ -120,14 +120,14 @@ pub(super) fn decode_mirror_record(record: proto::MirrorRecord) -> Result<Mirror
 
 fn encode_loss(loss: &LocalLoss) -> proto::LocalLoss {
     let topics = loss.topics.iter().map(|name| name.to_string()).collect();
-    let hidden_topics = loss.hidden_topics.iter().map(|name| name.to_string()).collect();
-    proto::LocalLoss { index: loss.index.0, topics, has_more_topics: loss.has_more_topics, hidden_topics }
+    let missing_topics = loss.missing_topics.iter().map(|name| name.to_string()).collect();
+    proto::LocalLoss { index: loss.index.0, topics, has_more_topics: loss.has_more_topics, missing_topics }
 }
 
 fn decode_loss(loss: proto::LocalLoss) -> LocalLoss {
     let topics = loss.topics.into_iter().map(Arc::<str>::from).collect();
-    let hidden_topics = loss.hidden_topics.into_iter().map(Arc::<str>::from).collect();
-    LocalLoss { index: MetadataIndex(loss.index), topics, has_more_topics: loss.has_more_topics, hidden_topics }
+    let missing_topics = loss.missing_topics.into_iter().map(Arc::<str>::from).collect();
+    LocalLoss { index: MetadataIndex(loss.index), topics, has_more_topics: loss.has_more_topics, missing_topics }
 }
 
 pub(crate) fn encode_spec(spec: &MirrorSpec) -> proto::MirrorSpec {

@@ -78,7 +78,7 @@ pub struct Mirror {
 }
 
 /// The mark of a mirror whose copies may have lost committed records in this cluster, that has gained a topic, or that
-/// lacks a group or a hidden topic. The group offsets may be missing, or stand for missing output, until a newer
+/// lacks a group or a selected topic. The group offsets may be missing, or stand for missing output, until a newer
 /// checkpoint has stored all of them (M6). `controller/mirror_losses.rs` sets and clears it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct LocalLoss {
@@ -89,13 +89,18 @@ pub struct LocalLoss {
     pub topics: BTreeSet<Arc<str>>,
     /// Whether `topics` has left any out.
     pub has_more_topics: bool,
-    /// The first of the selected topics that the source hid from the mirror's user in the last search.
-    pub hidden_topics: BTreeSet<Arc<str>>,
+    /// The first of the selected topics that the last reading left out, because the source hid them or their names
+    /// were taken here. Any other topic without a copy holds back the group offsets instead.
+    pub missing_topics: BTreeSet<Arc<str>>,
 }
 
 impl LocalLoss {
     /// The most topics that a mark names. An error lists all of them, and its message travels in a header.
     pub(crate) const MAX_TOPICS: usize = 10;
+
+    /// The remedy for a missing topic. The mark does not store the cause, which only the coordinator knows.
+    pub(crate) const MISSING_TOPIC_REMEDY: &str = "remove the cause that `dohle mirror status` lists, or exclude the \
+        topic with `dohle mirror alter --exclude-topics`, which replaces the list of exclusions";
 
     /// Returns the mark after an event at `index` that has affected `topics`.
     pub(crate) fn extend(
@@ -119,39 +124,36 @@ impl LocalLoss {
         !self.topics.is_empty() || self.has_more_topics
     }
 
-    /// Names a hidden topic, if the mark has any.
-    pub(crate) fn describe_hidden(&self) -> Option<String> {
-        let name = self.hidden_topics.first()?;
-        let others = if self.hidden_topics.len() > 1 { " and others" } else { "" };
-        Some(format!("the source hides topic {name}{others} from the mirror's user"))
+    /// Names a missing topic, if the mark has any.
+    pub(crate) fn describe_missing(&self) -> Option<String> {
+        let name = self.missing_topics.first()?;
+        let verb = if self.missing_topics.len() > 1 { "and others have" } else { "has" };
+        Some(format!("topic {name} {verb} no copy here"))
     }
 
     /// Describes a mark with these fields. It takes no mark, because a status omits the topics that its caller may not
-    /// see, and counts them among the others.
-    pub(crate) fn describe(topics: &[String], has_more_topics: bool) -> String {
+    /// see, and counts them among the others. `missing` is the result of [`Self::describe_missing`].
+    pub(crate) fn describe(topics: &[String], has_more_topics: bool, missing: Option<&str>) -> String {
         let others = if has_more_topics { " and others" } else { "" };
         let affected = match topics {
             [] if has_more_topics => "some topics".to_owned(),
             [] => {
-                return "a group, or a topic that has joined the mirror or that a new filter may add, has not caught up"
-                    .to_owned();
+                let delay = "a group, or a topic that has joined the mirror or that a new filter may add, has not \
+                             caught up";
+                return missing.unwrap_or(delay).to_owned();
             }
             [name] => format!("topic {name}{others}"),
             _ => format!("topics {}{others}", topics.join(", ")),
         };
-        format!("this cluster may have lost copied records of {affected}")
+        let missing = missing.map(|missing| format!(", and {missing}")).unwrap_or_default();
+        format!("this cluster may have lost copied records of {affected}{missing}")
     }
 }
 
 impl fmt::Display for LocalLoss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<String> = self.topics.iter().map(|name| name.to_string()).collect();
-        let problem = Self::describe(&names, self.has_more_topics);
-        match self.describe_hidden() {
-            Some(hidden) if self.has_lost_records() => write!(f, "{problem}, and {hidden}"),
-            Some(hidden) => f.write_str(&hidden),
-            None => f.write_str(&problem),
-        }
+        f.write_str(&Self::describe(&names, self.has_more_topics, self.describe_missing().as_deref()))
     }
 }
 

@@ -39,11 +39,6 @@ impl PastNames {
         }
     }
 
-    /// Returns false only if no topic was ever deleted under this name. A full list may have forgotten one.
-    pub(crate) fn may_include(&self, name: &str) -> bool {
-        self.0.len() >= MAX_PAST_NAMES || self.last_holder(name).is_some()
-    }
-
     /// Returns the topic that was last deleted under this name, or `None` if there was none recently.
     pub(super) fn last_holder(&self, name: &str) -> Option<TopicId> {
         let name_digest = digest_name(name);
@@ -149,7 +144,6 @@ mod tests {
             names.push(id(3), "later", OwnEpochs::default());
         }
         assert_eq!(names.last_holder("oldest"), None);
-        assert!(names.may_include("oldest"));
         assert_eq!(names.last_holder("second"), Some(id(2)));
 
         assert!(names.may_follow_another(id(1), "oldest"), "the list no longer shows who had the name since");

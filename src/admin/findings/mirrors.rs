@@ -8,7 +8,7 @@ use crate::admin::mirror_status::{MAX_LAG_MS, describe, list_topics};
 use crate::base::clock::WallMillis;
 use crate::grpc::admin::MirrorStatus;
 use crate::grpc::split_hints;
-use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorPhase, MirroredTopic};
+use crate::metadata::mirrors::{Mirror, MirrorPhase, MirroredTopic};
 use crate::metadata::topics::Topic;
 
 /// How long a loss is reported. Nothing can repair it, and `dohle mirror status` goes on listing it.
@@ -132,10 +132,9 @@ fn find_local_loss(status: &MirrorStatus, is_delayed: bool) -> Option<Finding> {
 
     let name = &status.name;
     let sentence = format!("Until mirror {name} has caught up again, a failover could make an application skip input.");
-    let mut reason = LocalLoss::describe(&loss.topics, loss.has_more_topics);
+    let reason = loss.describe_with_remedy();
     let mut remedy = "let the mirror catch up";
-    if let Some(kept_by) = &loss.kept_by {
-        reason = format!("{reason}, and {kept_by}");
+    if loss.kept_by.is_some() {
         remedy = if status.hidden_groups.is_some() {
             "grant the mirror's user Describe on the source's cluster, or copy no groups"
         } else {
@@ -151,15 +150,17 @@ fn find_local_loss(status: &MirrorStatus, is_delayed: bool) -> Option<Finding> {
 fn find_omission(status: &MirrorStatus) -> Option<Finding> {
     let first = status.not_copied.iter().find(|item| item.is_serious).filter(|_| status.state == "copying")?;
     let sentence = format!("Mirror {} cannot copy a topic or a DENY ACL of its source.", status.name);
-    let finding = new_finding(Id::MirrorIncomplete, status, sentence)
-        .with_hint("remove the cause, or leave the topic out with `dohle mirror alter --exclude-topics`");
+    let finding = new_finding(Id::MirrorIncomplete, status, sentence).with_hint(
+        "remove the cause, or exclude the topic with `dohle mirror alter --exclude-topics`, which replaces the list",
+    );
     Some(with_free_text(finding, "not copied", &format!("{}: {}", first.name, first.reason)))
 }
 
 fn find_late_writes(status: &MirrorStatus) -> Option<Finding> {
     let first = status.late_writes.first()?;
+    let scope = if status.is_promoted && status.unseen_topics.is_some() { " in its visible topics" } else { "" };
     let sentence = format!(
-        "The source of mirror {} has up to {} that were not copied before the promotion.",
+        "The source of mirror {} has up to {}{scope} that were not copied before the promotion.",
         status.name,
         count(status.late_records.unwrap_or(0), "record")
     );

@@ -26,7 +26,7 @@ use crate::grpc::admin::{
 use crate::grpc::peer::{DescribeMirrorReply, UncopiedItem};
 use crate::metadata::Image;
 use crate::metadata::acls::{ResourceType, WILDCARD};
-use crate::metadata::mirrors::{Mirror, MirrorPhase, MirrorProgress, MirrorSpec, MirroredTopic};
+use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorPhase, MirrorProgress, MirrorSpec, MirroredTopic};
 use crate::metadata::topics::Topic;
 
 /// How recently the source must have confirmed a partition's end. The last known end is outdated once the link is cut.
@@ -64,7 +64,7 @@ pub(super) fn to_settings(spec: &MirrorSpec) -> MirrorSettings {
     }
 }
 
-/// Returns the mirror's mark, with the hidden topic or the group that keeps it.
+/// Returns the mirror's mark, with the missing topic or the group that keeps it.
 pub(super) fn describe_mark(image: &Image, mirror: &Mirror, reply: Option<&DescribeMirrorReply>) -> Option<MirrorLoss> {
     let loss = image.mirrors().local_loss(mirror.id)?;
     let topics = loss.topics.iter().map(|name| name.to_string()).collect();
@@ -73,11 +73,33 @@ pub(super) fn describe_mark(image: &Image, mirror: &Mirror, reply: Option<&Descr
     let current = reply.filter(|reply| reply.checkpoint_revision >= mirror.revision);
     let unstored = current.and_then(|reply| reply.unstored.clone());
 
-    // A coordinator that has ruled out hidden topics may be ahead of the image.
-    let hidden = loss.describe_hidden().filter(|_| reply.is_none_or(|reply| reply.unseen_topics.is_some()));
-    let remedy = "grant that user Read and DescribeConfigs on it, or exclude it";
-    let kept_by = hidden.map(|hidden| format!("{hidden}; {remedy}")).or(unstored);
-    Some(MirrorLoss { topics, has_more_topics: loss.has_more_topics, kept_by })
+    // A coordinator that no longer lacks any topic may be ahead of the image.
+    let missing = loss.describe_missing();
+    let is_confirmed = reply.is_none_or(|reply| reply.unseen_topics.is_some() || lists_uncopied_topic(reply));
+    let lasting = missing.as_ref().filter(|_| is_confirmed);
+    let kept_by = lasting.map(|missing| format!("{missing}; {}", LocalLoss::MISSING_TOPIC_REMEDY)).or(unstored);
+    Some(MirrorLoss { topics, has_more_topics: loss.has_more_topics, kept_by, missing })
+}
+
+impl MirrorLoss {
+    pub(crate) fn describe(&self) -> String {
+        LocalLoss::describe(&self.topics, self.has_more_topics, self.missing.as_deref())
+    }
+
+    /// Adds what keeps the mark, and how to end it. `kept_by` already names a missing topic.
+    pub(crate) fn describe_with_remedy(&self) -> String {
+        match &self.kept_by {
+            None => self.describe(),
+            Some(kept_by) if self.missing.is_some() && !self.has_lost_records() => kept_by.clone(),
+            Some(kept_by) => {
+                format!("{}, and {kept_by}", LocalLoss::describe(&self.topics, self.has_more_topics, None))
+            }
+        }
+    }
+}
+
+fn lists_uncopied_topic(reply: &DescribeMirrorReply) -> bool {
+    reply.not_copied.iter().any(|item| item.is_serious && item.name.starts_with("topic "))
 }
 
 /// Combines the metadata with what the brokers have reported. It visits every partition, so call it on a worker.
@@ -123,8 +145,8 @@ pub(super) fn describe(
         add_coordinator(&mut status, image, reply);
     }
 
-    // A new coordinator learns of hidden topics only if it reaches the source.
-    status.lacks_topics |= image.mirrors().local_loss(mirror.id).is_some_and(|loss| !loss.hidden_topics.is_empty());
+    // A new coordinator learns of missing topics only if it reaches the source.
+    status.lacks_topics |= image.mirrors().local_loss(mirror.id).is_some_and(|loss| !loss.missing_topics.is_empty());
     status.is_caught_up &= !status.lacks_topics;
     status
 }
@@ -284,7 +306,7 @@ fn add_coordinator(status: &mut MirrorStatus, image: &Image, reply: &DescribeMir
     status.offsets_age_ms = reply.checkpoint_age_ms;
     status.offsets_held_back_by = unless_empty(&reply.held_back_by);
     status.not_copied = reply.not_copied.iter().map(convert).collect();
-    status.lacks_topics = reply.not_copied.iter().any(|item| item.is_serious && item.name.starts_with("topic "));
+    status.lacks_topics = lists_uncopied_topic(reply);
     status.unseen_topics.clone_from(&reply.unseen_topics);
     status.skipped_groups = reply.skipped_groups.iter().map(convert).collect();
     status.hidden_groups.clone_from(&reply.hidden_groups);
@@ -334,6 +356,9 @@ pub(super) fn restrict(status: &mut MirrorStatus, may_describe: &dyn Fn(Resource
     if let Some(loss) = &mut status.local_loss {
         loss.has_more_topics |= !loss.topics.iter().all(|name| sees_topic(name));
         loss.topics.retain(|name| sees_topic(name));
+        if !sees_everything && loss.missing.is_some() {
+            loss.missing = Some("a selected topic has no copy here".to_owned());
+        }
     }
 
     // The name of a topic's item ends with that topic, as in "setting segment.ms of topic orders".

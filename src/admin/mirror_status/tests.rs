@@ -212,14 +212,16 @@ fn the_status_names_the_group_that_keeps_the_mark_until_the_mirror_is_altered() 
 }
 
 #[test]
-fn the_mark_names_a_hidden_topic_without_the_coordinator() {
+fn the_mark_names_a_missing_topic_without_the_coordinator() {
     let mut fixture = Fixture::new();
-    let loss = LocalLoss { hidden_topics: [Arc::<str>::from("payroll")].into(), ..LocalLoss::default() };
+    let loss = LocalLoss { missing_topics: [Arc::<str>::from("payroll")].into(), ..LocalLoss::default() };
     fixture.apply(MirrorRecord::LossChanged { mirror: MIRROR, loss: Some(loss) });
     fixture.observation.coordinator = None;
     let status = fixture.status();
     assert!(status.lacks_topics, "{status:?}");
-    assert!(status.local_loss.unwrap().kept_by.unwrap().contains("hides topic payroll"), "the topic should be named");
+    let loss = status.local_loss.unwrap();
+    assert_eq!(loss.describe(), "topic payroll has no copy here");
+    assert!(loss.describe_with_remedy().starts_with("topic payroll has no copy here; remove the cause"), "{loss:?}");
 }
 
 #[test]

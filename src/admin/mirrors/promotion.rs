@@ -24,7 +24,7 @@ use crate::grpc::limits::{MAX_PROMOTION_WAIT, PROMOTION_CHECK_MARGIN};
 use crate::grpc::peer::{CheckPromotionReply, CheckPromotionRequest, CheckedEnd};
 use crate::metadata::Image;
 use crate::metadata::mirror_codec::encode_id;
-use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorPhase};
+use crate::metadata::mirrors::{Mirror, MirrorPhase};
 use crate::server::mirror::{call_peer, find_coordinator};
 
 /// How often a check looks for the coordinator or a leader while that is moving or starting.
@@ -140,13 +140,14 @@ async fn wait_for_leaders(
     }
 }
 
-/// Fails if a group or a hidden topic keeps the mark. The controller would refuse too, but could only advise waiting.
+/// Fails if a group or a missing topic keeps the mark. The controller would refuse too, but could only advise waiting.
 fn refuse_kept_mark(image: &Image, mirror: &Mirror, observation: &Observation) -> Result<(), Status> {
     let Some(loss) = describe_mark(image, mirror, observation.coordinator.as_ref()) else { return Ok(()) };
-    let Some(kept_by) = loss.kept_by else { return Ok(()) };
+    if loss.kept_by.is_none() {
+        return Ok(());
+    }
     let name = &mirror.name;
-    let problem = LocalLoss::describe(&loss.topics, loss.has_more_topics);
-    let message = format!("mirror {name} was not promoted, because {problem}, and {kept_by}");
+    let message = format!("mirror {name} was not promoted, because {}", loss.describe_with_remedy());
     let waiting = format!("if the source works, do that, wait for `dohle mirror status {name} --wait`, and try again");
     Err(Status::failed_precondition(join_hints(message, [waiting.as_str(), ACCEPT_LOSS_HINT])))
 }

@@ -209,7 +209,12 @@ impl Reversal<'_> {
             return Err(CliError::refused(message).with_hint(hint));
         }
         if status.lacks_topics {
-            return Err(CliError::refused(format!("mirror {name} cannot copy all of its topics")).with_hint(hint));
+            let listed = status.not_copied.iter().find(|item| item.is_serious && item.name.starts_with("topic "));
+            let listed = listed.map(|item| format!("{} is not copied: {}", item.name, item.reason));
+            let example = listed.or_else(|| status.local_loss.as_ref()?.missing.clone());
+            let example = example.map(|text| format!("; {}", printable(&text))).unwrap_or_default();
+            let message = format!("mirror {name} cannot copy all of its topics{example}");
+            return Err(CliError::refused(message).with_hint(hint));
         }
         if let Some(error) = &status.error {
             let message = format!("mirror {name} cannot copy from its source: {}", printable(error));
@@ -224,7 +229,11 @@ impl Reversal<'_> {
         let mut pairs = Vec::new();
         for topic in &status.topics {
             if topic.phase != "copying" {
-                warnings.push(format!("topic {} was promoted earlier, so it will not be mirrored back", topic.name));
+                warnings.push(format!(
+                    "topic {} was promoted earlier, so it will not be mirrored back. The new standby's mirror stays \
+                     marked until you delete or exclude the topic there",
+                    topic.name
+                ));
             } else if source_ids.contains(&topic.source_topic_id) {
                 let source_topic_id = topic.topic_id.clone();
                 pairs.push(TopicPair { topic_id: topic.source_topic_id.clone(), source_topic_id });

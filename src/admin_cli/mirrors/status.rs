@@ -157,7 +157,10 @@ pub(super) fn check_mark_can_end(status: &MirrorStatus) -> Result<(), CliError> 
     let hint = if status.hidden_groups.is_some() {
         "if the source is a Dohle cluster, run `dohle acl grant USER --operation describe --cluster` there".to_owned()
     } else {
-        format!("to exclude it, run `dohle mirror alter {name}` with --exclude-groups or --exclude-topics")
+        format!(
+            "to exclude it, run `dohle mirror alter {name}` with --exclude-groups or --exclude-topics. Each replaces \
+             its list, so repeat the earlier patterns"
+        )
     };
     Err(error.with_hint(hint))
 }
@@ -229,11 +232,14 @@ fn describe_late_writes(status: &MirrorStatus) -> String {
         let unchecked = if status.is_paused { "not checked until `dohle mirror resume`" } else { "not checked yet" };
         return unchecked.to_owned();
     };
-    let count = status.late_records.map(|records| count_of(records, "record"));
+
+    // The number counts offsets, and some of those may be transaction markers or gaps.
+    let bound = if status.late_records == Some(0) { "" } else { "up to " };
+    let count = status.late_records.map(|records| format!("{bound}{}", count_of(records, "record")));
     let checked = format!("checked {} ago", format_age(age_ms));
     match (count, status.unseen_topics.as_deref().filter(|_| status.is_promoted)) {
         (Some(count), None) => format!("{count}, {checked}"),
-        (Some(count), Some(reason)) => format!("at least {count}, {checked}; {}", printable(reason)),
+        (Some(count), Some(reason)) => format!("{count} in the visible topics, {checked}; {}", printable(reason)),
         (None, reason) => format!("unknown: {}", printable(reason.unwrap_or_default())),
     }
 }
@@ -343,11 +349,14 @@ fn format_problems(status: &MirrorStatus) -> Vec<String> {
 }
 
 fn format_local_loss(status: &MirrorStatus, loss: &MirrorLoss) -> String {
-    let problem = printable(&LocalLoss::describe(&loss.topics, loss.has_more_topics));
+    let problem = printable(&loss.describe());
     let hint = match &loss.kept_by {
         _ if status.is_promoted => "unless you have done so, move the groups back with `dohle group reset`".to_owned(),
+        Some(_) if loss.missing.is_some() => {
+            format!("{}. Until then, a forced promotion needs --accept-loss", LocalLoss::MISSING_TOPIC_REMEDY)
+        }
         Some(kept_by) => format!("{}. Until then, a forced promotion needs --accept-loss", printable(kept_by)),
-        None if loss.has_lost_records() => {
+        None if loss.has_lost_records() || loss.missing.is_some() => {
             "until the mirror has caught up again, a forced promotion needs --accept-loss".to_owned()
         }
         None => {

@@ -57,8 +57,8 @@ pub(super) fn encode_command(command: &Command) -> Option<proto::MirrorCommand> 
             let partitions = partitions.iter().map(encode_report).collect();
             (no_mirror, Action::ReportProgress(proto::ReportMirrorProgress { node_id: node.0, partitions }))
         }
-        Command::MarkMirror { mirror, hidden_topics } => {
-            (*mirror, Action::Mark(proto::MarkMirror { hidden_topics: hidden_topics.clone() }))
+        Command::MarkMirror { mirror, missing_topics } => {
+            (*mirror, Action::Mark(proto::MarkMirror { missing_topics: missing_topics.clone() }))
         }
         Command::ClearMirrorLoss { mirror, index } => (*mirror, Action::ClearLoss(index.0)),
         _ => return None,
@@ -95,7 +95,7 @@ pub(super) fn decode_command(command: proto::MirrorCommand) -> Result<Command, M
             topics: it.topics.into_iter().map(decode_source_topic).collect::<Result<_, _>>()?,
             acls: it.acls.into_iter().map(decode_acl_change).collect::<Result<_, _>>()?,
         },
-        Action::Mark(it) => Command::MarkMirror { mirror, hidden_topics: it.hidden_topics },
+        Action::Mark(it) => Command::MarkMirror { mirror, missing_topics: it.missing_topics },
         Action::ClearLoss(index) => Command::ClearMirrorLoss { mirror, index: MetadataIndex(index) },
         Action::ReportProgress(it) => Command::ReportMirrorProgress {
             node: NodeId(it.node_id),

@@ -224,7 +224,7 @@ fn a_filter_that_may_select_more_topics_or_groups_marks_the_mirror() {
 #[test]
 fn a_group_without_offsets_marks_the_mirror() {
     let mut site = Site::new();
-    let mark = Command::MarkMirror { mirror: site.mirror, hidden_topics: Vec::new() };
+    let mark = Command::MarkMirror { mirror: site.mirror, missing_topics: Vec::new() };
     site.repeat(&mark);
     assert!(site.run(&site.force(&[site.orders], true)).is_err(), "the mark should prevent a forced promotion");
 
@@ -235,19 +235,19 @@ fn a_group_without_offsets_marks_the_mirror() {
 }
 
 #[test]
-fn a_hidden_topic_replaces_the_mark_and_is_named_by_the_error() {
+fn a_missing_topic_replaces_the_mark_and_is_named_by_the_error() {
     let mut site = Site::new();
-    site.repeat(&Command::MarkMirror { mirror: site.mirror, hidden_topics: Vec::new() });
+    site.repeat(&Command::MarkMirror { mirror: site.mirror, missing_topics: Vec::new() });
     let late = clear(&site);
-    site.repeat(&Command::MarkMirror { mirror: site.mirror, hidden_topics: vec!["payroll".to_owned()] });
+    site.repeat(&Command::MarkMirror { mirror: site.mirror, missing_topics: vec!["payroll".to_owned()] });
     site.repeat(&late);
 
     let forced = site.force(&[site.orders], false);
     let message = site.world.run(&forced).1.unwrap_err().message;
-    assert!(message.contains("the source hides topic payroll"), "{message}");
+    assert!(message.contains("topic payroll has no copy here") && message.contains("--exclude-topics"), "{message}");
 
-    site.repeat(&Command::MarkMirror { mirror: site.mirror, hidden_topics: Vec::new() });
-    assert!(find_loss(&site).is_some_and(|loss| loss.hidden_topics.is_empty()), "only a checkpoint ends the mark");
+    site.repeat(&Command::MarkMirror { mirror: site.mirror, missing_topics: Vec::new() });
+    assert!(find_loss(&site).is_some_and(|loss| loss.missing_topics.is_empty()), "only a checkpoint ends the mark");
 }
 
 #[test]
@@ -355,7 +355,7 @@ fn a_mark_names_a_bounded_number_of_topics() {
     assert!(loss.has_more_topics && loss.to_string().ends_with("and others"), "{loss}");
 
     // A status has no names for a caller who may see none of the topics.
-    assert_eq!(LocalLoss::describe(&[], true), "this cluster may have lost copied records of some topics");
+    assert_eq!(LocalLoss::describe(&[], true, None), "this cluster may have lost copied records of some topics");
 
     // The harness compares the hash with that of a snapshot, which has no trace of the mark.
     site.repeat(&Command::DeleteMirror { mirror: site.mirror, delete_topics: true });

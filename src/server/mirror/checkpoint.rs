@@ -17,8 +17,9 @@
 //! have lost its earlier offsets here. The status then names the group, since waiting would not end the mark. A
 //! group that may have no offsets here at all also sets the mark, which a forced promotion sees without the source.
 //!
-//! So does a selected topic that the source hides. Every reading searches for those, so no offset is stored without a
-//! mark if it may stand for their records. A search of a large source is expensive, so it is read less often.
+//! So does a selected topic that the source hides, or whose name is taken here. Any other topic without a copy holds
+//! the checkpoint back. No offset is therefore stored without a mark if it may stand for records of such a topic.
+//! Every reading searches for hidden topics. That is expensive for a large source, so it is read less often.
 //!
 //! - `reading.rs` defines a checkpoint, and `rules.rs` and `promotion.rs` make all decisions about one.
 //! - `brokers.rs` and `groups.rs` read from the source. `reader.rs` offers their readings to backups.
@@ -109,6 +110,8 @@ pub(super) struct Checkpoints {
 /// A search for hidden topics.
 struct Search {
     found: HiddenTopics,
+    /// The selected topics of the same reading whose names are taken here.
+    taken: BTreeSet<String>,
     ended_at: Instant,
     /// The earliest time for the next search, unless the mirror changes.
     due_at: Instant,
@@ -119,7 +122,7 @@ struct Search {
 
 impl Search {
     /// Returns whether the next reading should wait. A new mark prevents a failover until a reading has cleared it, and
-    /// a new revision may exclude a hidden topic, so neither waits.
+    /// a new revision may exclude a missing topic, so neither waits.
     fn defers_reading(&self, now: Instant, revision: u64, loss_index: Option<MetadataIndex>) -> bool {
         let has_new_mark = loss_index.is_some() && loss_index != self.loss_index;
         now < self.due_at && revision == self.revision && !has_new_mark
@@ -280,12 +283,12 @@ impl Checkpoints {
                 Err(_) => return check,
             }
 
-            // Waiting does not help with a hidden topic. An older search may have preceded a grant or an exclusion.
+            // Waiting does not help with a missing topic. An older search may have preceded a repair or an exclusion.
             if let Some(search) = &self.search
                 && search.ended_at >= started_at
-                && !search.found.denied.is_empty()
+                && !(search.found.denied.is_empty() && search.taken.is_empty())
             {
-                return PromotionCheck::hidden(&search.found);
+                return PromotionCheck::missing(&search.found, &search.taken);
             }
             let pause = self.choose_retry_pause(Instant::now());
             if check.obstacles.is_empty() || Instant::now() + pause >= deadline {
@@ -431,7 +434,8 @@ impl Checkpoints {
             let is_visible = names.contains(name) || layout.topics.contains_key(name);
             !is_visible && is_selected(name) && !image.mirrors().was_promoted(mirror.id, name)
         };
-        let appeared = Box::pin(self.mark_hidden_topics(round, &image, &is_missing)).await?;
+        let taken = rules::list_taken(&image, mirror, &scope, &layout);
+        let appeared = Box::pin(self.mark_missing_topics(round, &image, taken, &is_missing)).await?;
         let hold = rules::find_hold(&image, mirror, &scope, &before, &layout).or(appeared);
         self.status.needs_sync = hold.as_ref().is_some_and(|hold| hold.needs_sync);
         if let Some(hold) = hold {
@@ -446,20 +450,21 @@ impl Checkpoints {
         Ok(Some(Checkpoint { began_at, loss_index, scope, layout, starts, ends, groups }))
     }
 
-    /// Searches for hidden topics, and makes the mirror's mark name them. The mark outlasts both this coordinator and
-    /// the source. Returns a hold if a topic was missing from the caller's listing, but is not hidden now.
-    async fn mark_hidden_topics(
+    /// Searches for hidden topics, and makes the mirror's mark name them and the `taken` ones. The mark outlasts both
+    /// this coordinator and the source. Returns a hold if a topic was not in the caller's listing, but is visible now.
+    async fn mark_missing_topics(
         &mut self,
         round: Round<'_>,
         image: &Image,
+        taken: BTreeSet<String>,
         is_missing: &(dyn Fn(&str) -> bool + Sync),
     ) -> Result<Option<Hold>, HintedError> {
         let mirror = round.mirror.id;
         let loss = image.mirrors().local_loss(mirror);
-        let known = loss.map(|loss| loss.hidden_topics.clone()).unwrap_or_default();
+        let known = loss.map(|loss| loss.missing_topics.clone()).unwrap_or_default();
         let found = Box::pin(hidden_topics::search(self.brokers.connections(), &known, is_missing)).await;
         let found = found.map_err(|error| error.with_context("failed to search the source for hidden topics"))?;
-        let names: Vec<String> = found.denied.iter().take(LocalLoss::MAX_TOPICS).cloned().collect();
+        let names: Vec<String> = found.denied.union(&taken).take(LocalLoss::MAX_TOPICS).cloned().collect();
         let to_hold = |name: &String| Hold {
             reason: format!("topic {name} has only just appeared at the source; try again"),
             needs_sync: true,
@@ -468,12 +473,12 @@ impl Checkpoints {
         let ended_at = Instant::now();
         let due_at = ended_at + found.choose_pause();
         let loss_index = loss.map(|loss| loss.index);
-        self.search = Some(Search { found, ended_at, due_at, revision: round.mirror.revision, loss_index });
+        self.search = Some(Search { found, taken, ended_at, due_at, revision: round.mirror.revision, loss_index });
 
         if !names.iter().map(String::as_str).eq(known.iter().map(|name| &**name)) {
-            let command = Command::MarkMirror { mirror, hidden_topics: names };
-            let result = submit_mark(round, command, "MarkMirror", "found a change in the hidden topics").await;
-            result.map_err(|error| HintedError::new(format!("failed to record the hidden topics: {error}")))?;
+            let command = Command::MarkMirror { mirror, missing_topics: names };
+            let result = submit_mark(round, command, "MarkMirror", "found a change in the missing topics").await;
+            result.map_err(|error| HintedError::new(format!("failed to record the missing topics: {error}")))?;
         }
         Ok(hold)
     }
@@ -531,7 +536,7 @@ async fn update_mark(
     let mirror = round.mirror.id;
     let is_marked = image.mirrors().local_loss(mirror).is_some();
     let (command, api, reason) = if !is_marked && rules::needs_mark(&checkpoint.groups, outcomes) {
-        (Command::MarkMirror { mirror, hidden_topics: Vec::new() }, "MarkMirror", "may lack the offsets of a group")
+        (Command::MarkMirror { mirror, missing_topics: Vec::new() }, "MarkMirror", "may lack the offsets of a group")
     } else if rules::describe_unstored(&checkpoint.groups, outcomes).is_none()
         && let Some(index) = rules::find_repaired_loss(checkpoint, image, round.mirror)
     {

@@ -45,7 +45,8 @@
 //!   checkpoint that it began to read with the mark in its image has stored the offsets of every selected group.
 //!   It sets the mark if the source denies a group's offsets or may hide groups, or if there is no room for them here.
 //!   Before it reads the ends, it also searches for selected topics that the source hides. The mark names those, and
-//!   stays until a search shows that they are visible, excluded or deleted. An incomplete search only warns.
+//!   the selected topics whose names are taken here. It stays until they are copied, excluded, or deleted at the
+//!   source. An incomplete search only warns.
 //! - **M7.** Promotion is one metadata entry that sets the phase of all chosen topics to `Promoting`. Each leader then
 //!   stops copying, waits for its log to commit, reports `final_end`, aborts what is still open, waits again, and
 //!   reports `is_promoted`. From then on the partition is an ordinary one. No epoch changes. A disaster recovery may

@@ -19,7 +19,7 @@ const GROUP_LIST_REMEDY: &str = "Describe on the cluster, or copy no groups";
 /// The report of the topic that the source hides.
 const HIDDEN_TOPIC: &str = "topic payroll is not copied: the source hides it";
 
-/// The reason that the mirror's mark and the late writes give for that topic.
+/// The reason that the late writes give for that topic.
 const HIDING_SOURCE: &str = "the source hides topic payroll";
 
 /// The warning for a user who cannot list the source's replicas.
@@ -159,7 +159,7 @@ fn check_promotion_needs_all_topics(source: &Cluster, target: &Cluster) {
 
     run("mirror alter primary --exclude-topics nothing").ok();
     poll_until("the promotion is checked", promote, is_decided).assert_fails(REFUSED, HIDDEN_TOPIC);
-    let is_named = |outcome: &Outcome| outcome.err.contains(&format!("{HIDING_SOURCE} from the mirror's user"));
+    let is_named = |outcome: &Outcome| outcome.err.contains("topic payroll has no copy here");
     poll_until("the forced promotion is refused", force, is_named).assert_fails(REFUSED, "--accept-loss");
     let show = || run("mirror status primary").out;
     let status = poll_until("the status lists the topic", show, |status| status.contains("the source hides it"));

@@ -13,8 +13,9 @@ use crate::base::quote::excerpt;
 use crate::client::TopicPartition;
 use crate::kafka_wire::Text;
 use crate::metadata::Image;
-use crate::metadata::mirrors::Mirror;
+use crate::metadata::mirrors::{LocalLoss, Mirror};
 use crate::server::mirror::survey::hidden_topics::HiddenTopics;
+use crate::server::mirror::survey::not_copied::{NAME_IN_USE, NotCopied};
 
 /// The most obstacles, and the most warnings, that are spelled out.
 const MAX_SENTENCES: usize = 10;
@@ -36,9 +37,11 @@ impl PromotionCheck {
         Self { obstacles: vec![obstacle], ..Self::default() }
     }
 
-    pub(super) fn hidden(found: &HiddenTopics) -> Self {
+    /// Lists the topics that the source hides, and those whose names are `taken` here.
+    pub(super) fn missing(found: &HiddenTopics, taken: &BTreeSet<String>) -> Self {
         let mut obstacles = Sentences::default();
-        for item in found.list_denied() {
+        let taken = taken.iter().map(|name| NotCopied::topic(name, NAME_IN_USE));
+        for item in found.list_denied().into_iter().chain(taken) {
             obstacles.push(format!("{} is not copied: {}", item.name, item.reason));
         }
         Self { obstacles: obstacles.finish(), ..Self::default() }
@@ -98,6 +101,7 @@ pub(super) fn find_mark(image: &Image, mirror: &Mirror, unstored: Option<&str>) 
     let loss = image.mirrors().local_loss(mirror.id)?;
     let obstacles = match unstored {
         Some(reason) => vec![loss.to_string(), reason.to_owned()],
+        None if !loss.missing_topics.is_empty() => vec![format!("{loss}; {}", LocalLoss::MISSING_TOPIC_REMEDY)],
         None => vec![format!("{loss}; wait until the mirror has caught up")],
     };
     Some(PromotionCheck { obstacles, ..PromotionCheck::default() })

@@ -2,7 +2,7 @@
 //!
 //! Each reason is a sentence for the operator, which also serves as an obstacle to a planned promotion.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::reading::{Checkpoint, Copies, Layout, Prefix, Scope, SourceGroups};
 use crate::base::counts::count_of;
@@ -49,7 +49,10 @@ pub(super) fn find_hold(
     let wait = |reason: String| Some(Hold { reason, needs_sync: false });
     let sync = |reason: String| Some(Hold { reason, needs_sync: true });
     if let Some(name) = before.hidden.first() {
-        return wait(format!("the source hides topic {name} from the mirror; grant its user Describe and Read on it"));
+        return wait(format!(
+            "the source hides topic {name} from the mirror; grant its user Describe and Read on it, and remove any \
+             DENY that covers it"
+        ));
     }
     if let Some(name) = scope.find_replaced(before, after) {
         return wait(describe_replaced(name));
@@ -88,9 +91,8 @@ pub(super) fn find_hold(
             continue;
         }
 
-        // The controller marks the mirror if such a topic joins it later.
-        let is_left_out = image.mirrors().was_promoted(mirror.id, name) || image.topics().named(name).is_some();
-        if !names.contains(name) && !is_left_out {
+        // The mark names a topic whose name is taken, because waiting would not end that.
+        if lacks_copy(image, mirror, &names, name) && !is_taken(image, mirror, name) {
             return sync(format!(
                 "topic {} has yet to be created here; if `dohle mirror status` reports that it cannot be, exclude it \
                  with `dohle mirror alter`",
@@ -99,6 +101,26 @@ pub(super) fn find_hold(
         }
     }
     None
+}
+
+/// Returns the selected topics in `layout` that have no copy, and for which [`find_hold`] does not wait. The mirror's
+/// mark must name them before any offset is stored.
+pub(super) fn list_taken(image: &Image, mirror: &Mirror, scope: &Scope, layout: &Layout) -> BTreeSet<String> {
+    let copied = scope.names();
+    let uncopied = layout.topics.keys().filter(|name| lacks_copy(image, mirror, &copied, name));
+    uncopied.filter(|name| is_taken(image, mirror, name)).map(|name| name.as_str().to_owned()).collect()
+}
+
+/// Returns whether a topic that a reading has listed should have a copy, but is not among the `copied` ones.
+fn lacks_copy(image: &Image, mirror: &Mirror, copied: &BTreeSet<Text>, name: &str) -> bool {
+    name != CONSUMER_OFFSETS.name && !copied.contains(name) && !image.mirrors().was_promoted(mirror.id, name)
+}
+
+/// Returns whether a topic here has this name, unless a reversal is about to make it this mirror's copy.
+fn is_taken(image: &Image, mirror: &Mirror, name: &str) -> bool {
+    let Some(topic) = image.topics().named(name) else { return false };
+    let link = image.mirrors().topic(topic.id);
+    !link.is_some_and(|link| link.mirror == mirror.id && link.phase == MirrorPhase::Demoting)
 }
 
 /// Returns the copied topics that the source has deleted. Only a `layout` from a request that has named the topics can
@@ -190,26 +212,14 @@ fn find_lag(partition: &TopicPartition, end: Offset, position: Option<&MirrorPos
 pub(super) fn find_repaired_loss(checkpoint: &Checkpoint, image: &Image, mirror: &Mirror) -> Option<MetadataIndex> {
     let loss = image.mirrors().local_loss(mirror.id).filter(|loss| Some(loss.index) == checkpoint.loss_index)?;
 
-    // A search that finds other hidden topics, or none, replaces the mark. So these were hidden during the reading.
-    if !loss.hidden_topics.is_empty() {
+    // A reading that lacks other topics, or none, replaces the mark. So this one has lacked exactly these.
+    if !loss.missing_topics.is_empty() {
         return None;
     }
 
     // The mark may be for a wider filter than `mirror` has, because the image can be newer.
-    if !checkpoint.scope.is_within(&Scope::of(image, image.mirrors().get(mirror.id)?)) {
-        return None;
-    }
-
-    // A checkpoint does not wait for a topic whose name is in use here. A client can take the name of a deleted copy.
-    // A mark that lists only some of its topics must not wait for one that has never been copied, or it would not end.
-    let may_be_lost =
-        |name: &str| loss.topics.contains(name) || (loss.has_more_topics && image.past_names().may_include(name));
-    let copied = checkpoint.scope.names();
-    let is_missing = |name: &Text| {
-        let is_wanted = name.as_str() != CONSUMER_OFFSETS.name && !image.mirrors().was_promoted(mirror.id, name);
-        is_wanted && !copied.contains(name) && may_be_lost(name.as_str())
-    };
-    (!checkpoint.layout.topics.keys().any(is_missing)).then_some(loss.index)
+    let current = Scope::of(image, image.mirrors().get(mirror.id)?);
+    checkpoint.scope.is_within(&current).then_some(loss.index)
 }
 
 /// Returns the parts of the source's logs that a checkpoint has seen.

@@ -276,50 +276,45 @@ fn a_checkpoint_needs_every_partition_that_may_have_output() {
 }
 
 #[test]
-fn only_a_checkpoint_that_was_read_after_a_loss_and_has_its_topics_repairs_it() {
-    // Each row has the mark that the reading saw, the lost topic, and a topic of the source that has no copy.
-    for (seen, lost, left_out, is_repaired) in [
-        (Some(7), "output", None, true),
-        (None, "output", None, false),
-        (Some(6), "output", None, false),
-        (Some(7), "taken", Some("taken"), false),
-        (Some(7), "output", Some("taken"), true),
-        (Some(7), "gone", None, true),
-    ] {
+fn only_a_checkpoint_that_was_read_after_a_loss_repairs_it() {
+    for (seen, is_repaired) in [(Some(7), true), (None, false), (Some(6), false)] {
         let mut it = Fixture::new();
-        let loss = Some(LocalLoss::extend(None, MetadataIndex(7), [Arc::<str>::from(lost)]));
+        let loss = Some(LocalLoss::extend(None, MetadataIndex(7), [Arc::<str>::from("output")]));
         it.apply(MirrorRecord::LossChanged { mirror: MIRROR, loss });
         it.checkpoint.loss_index = seen.map(MetadataIndex);
-        it.checkpoint.layout.topics.extend(left_out.map(|name: &str| (Text::from(name), listed(OTHER))));
         let repaired = rules::find_repaired_loss(&it.checkpoint, &it.image, &it.mirror);
-        assert_eq!(repaired, is_repaired.then_some(MetadataIndex(7)), "{seen:?}, {lost}, {left_out:?}");
+        assert_eq!(repaired, is_repaired.then_some(MetadataIndex(7)), "{seen:?}");
     }
 }
 
 #[test]
-fn a_mark_with_unlisted_topics_waits_only_for_a_name_that_a_deleted_topic_has_had() {
-    for was_deleted in [false, true] {
+fn a_topic_without_a_copy_either_holds_the_checkpoint_back_or_is_listed_for_the_mark() {
+    // Each row has a local topic, its phase in this mirror, and whether the source's `new.1` is listed.
+    for (local, phase, is_listed) in [
+        ("other", None, false),
+        ("new_1", None, false),
+        ("new.1", None, true),
+        ("new.1", Some(MirrorPhase::Demoting), false),
+    ] {
         let mut it = Fixture::new();
-        if was_deleted {
-            let deleted = TopicId(Uuid([4; 16]));
-            create_topic(&mut it.image, deleted, "taken");
-            it.image.apply(MetadataIndex(1), &MetadataRecord::TopicDeleted { topic: deleted });
+        create_topic(&mut it.image, OTHER, local);
+        if let Some(phase) = phase {
+            it.apply(link(OTHER, local, phase));
         }
-        create_topic(&mut it.image, OTHER, "taken");
-        it.checkpoint.layout.topics.insert("taken".into(), listed(OTHER));
+        it.list_later("new.1", Some(listed(OTHER)));
 
-        // Any crash of all replicas sets such a mark on a mirror with many topics.
-        let loss = LocalLoss { has_more_topics: true, ..LocalLoss::default() };
-        it.checkpoint.loss_index = Some(loss.index);
-        it.apply(MirrorRecord::LossChanged { mirror: MIRROR, loss: Some(loss) });
-        assert_eq!(rules::find_repaired_loss(&it.checkpoint, &it.image, &it.mirror).is_none(), was_deleted);
+        let Checkpoint { scope, layout, .. } = &it.checkpoint;
+        let hold = rules::find_hold(&it.image, &it.mirror, scope, layout, &it.second.layout);
+        let taken = rules::list_taken(&it.image, &it.mirror, scope, &it.second.layout);
+        assert_eq!(taken.len(), usize::from(is_listed), "{local}, {phase:?}");
+        assert_eq!(hold.is_none(), is_listed, "{local}, {phase:?}");
     }
 }
 
 #[test]
-fn a_mark_stays_while_it_names_a_hidden_topic() {
+fn a_mark_stays_while_it_names_a_missing_topic() {
     let mut it = Fixture::new();
-    let loss = LocalLoss { hidden_topics: [Arc::<str>::from("payroll")].into(), ..LocalLoss::default() };
+    let loss = LocalLoss { missing_topics: [Arc::<str>::from("payroll")].into(), ..LocalLoss::default() };
     it.checkpoint.loss_index = Some(loss.index);
     it.apply(MirrorRecord::LossChanged { mirror: MIRROR, loss: Some(loss) });
     assert_eq!(rules::find_repaired_loss(&it.checkpoint, &it.image, &it.mirror), None);

@@ -54,7 +54,7 @@ pub(super) async fn find_hidden_topics(
     let listed = Box::pin(list_topics(source, &|name: &str| matcher.matches(name))).await?;
     let listed: BTreeSet<String> = listed.into_iter().map(|topic| topic.name).collect();
     let is_missing = |name: &str| !listed.contains(name) && matcher.matches(name);
-    let known = image.mirrors().local_loss(mirror.id).map(|loss| loss.hidden_topics.clone()).unwrap_or_default();
+    let known = image.mirrors().local_loss(mirror.id).map(|loss| loss.missing_topics.clone()).unwrap_or_default();
     Ok(Box::pin(connect_and_search(source, &known, &is_missing)).await)
 }
 

@@ -38,7 +38,8 @@ const MAX_PAUSE: Duration = Duration::from_secs(30);
 /// The first version of DescribeCluster that lists the brokers that are down. Kafka has had it since 4.0.
 const FENCED_BROKERS_VERSION: i16 = 2;
 
-const HIDDEN: &str = "the source hides it; grant the mirror's user Read and DescribeConfigs on it, or exclude it";
+const HIDDEN: &str = "the source hides it; grant the mirror's user Read and DescribeConfigs on it, and remove any \
+                      DENY that covers it, or exclude it";
 
 const DENIED: &str = "the source does not list its replicas; grant the mirror's user Describe on the cluster";
 const FAILED_DISK: &str = "a disk of the source has failed; compare the topics of both clusters";
