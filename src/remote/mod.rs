@@ -93,6 +93,8 @@
 //!   recovery passes over such a list if it would raise the start and the local log has its last batch. It keeps the
 //!   best earlier list instead, if the local log continues that one, and otherwise the local log alone. If the keeper
 //!   has begun to delete that earlier list's segments, a later claim was verified (T9), and the start is adopted.
+//!   The recovered leader cannot know what the other replicas have deleted. So local retention never relies on an
+//!   unconfirmed list, and a leader writes the list again once its start is confirmed, even if nothing is uploaded.
 //!
 //!   Each segment list records the number of its writer's claim. Before an operator claims a foreign directory, the
 //!   cluster writes a *takeover*, which names its current lists and is never deleted. No leader adopts another list

@@ -133,6 +133,7 @@ impl SegmentList {
             count: self.segments.len() as u32,
             first_timestamp: first.retention_timestamp,
             newest_timestamp: timestamps.fold(first.retention_timestamp, Ord::max),
+            is_start_unconfirmed: !self.is_start_confirmed,
         })
     }
 

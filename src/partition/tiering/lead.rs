@@ -235,12 +235,12 @@ impl PartitionInner {
         }
     }
 
-    /// Plans again soon while a deleted segment stays in the list for lack of a claim (T8). A signal for each claim
+    /// Plans again soon while the list waits for a claim to confirm the start (T8). A signal for each claim
     /// would cost every idle partition.
     fn watch_claims(&self, progress: &mut Progress, now: Millis) {
         let segments = self.remote.and_then(|remote| remote.segments);
-        let has_deleted_segment = segments.is_some_and(|segments| segments.first_end <= self.start());
-        if let Some(since) = self.confirmed_start.pending_since().filter(|_| has_deleted_segment) {
+        let needs_claim = segments.is_some_and(|it| it.first_end <= self.start() || it.is_start_unconfirmed);
+        if let Some(since) = self.confirmed_start.pending_since().filter(|_| needs_claim) {
             let pause = (now.ms_since(since) / 4).clamp(MIN_POLL_MS, MAX_POLL_MS);
             progress.wake_at = earlier(progress.wake_at, Some(now.plus(pause)));
         }

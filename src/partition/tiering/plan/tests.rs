@@ -70,6 +70,7 @@ impl Case {
             count: list.len() as u32,
             first_timestamp: WallMillis(remote.start + 100),
             newest_timestamp: WallMillis(remote.end),
+            is_start_unconfirmed: false,
         };
         let log = RemoteLog {
             start: Offset(remote.start),
@@ -348,6 +349,22 @@ fn closed_segments_are_uploaded_unless_something_is_in_the_way() {
     for (name, case, transfer, obstacle) in cases {
         let plan = case.plan();
         assert_eq!((plan.transfer, plan.obstacle), (transfer, obstacle), "{name}");
+    }
+}
+
+#[test]
+fn local_retention_waits_until_the_list_has_a_confirmed_start() {
+    let confirmed = Case::new(300..500, &[300, 400, 500, 550]).retaining_locally(expiring(500));
+    let unconfirmed = confirmed.clone().with(|case| {
+        case.remote.as_mut().unwrap().segments.as_mut().unwrap().is_start_unconfirmed = true;
+    });
+    for (name, case, local_start, transfer) in [
+        ("no claim has confirmed the start", unconfirmed.clone().confirmed_to(0), 300, None),
+        ("only the leader knows of the confirmation", unconfirmed, 300, Some(ShortenList)),
+        ("the list records it", confirmed, 500, None),
+    ] {
+        let plan = case.plan();
+        assert_eq!((plan.local_start, plan.transfer), (Offset(local_start), transfer), "{name}");
     }
 }
 
