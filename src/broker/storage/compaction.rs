@@ -268,7 +268,7 @@ mod tests {
         for (scope, key, value) in [
             (ConfigScope::Cluster, "log.cleaner.dedupe.buffer.size", "2048"),
             (ConfigScope::Cluster, "log.cleaner.io.max.bytes.per.second", "1.5E3"),
-            (ConfigScope::Node(NodeId(1)), "log.cleaner.backoff.ms", "7"),
+            (ConfigScope::Cluster, "log.cleaner.backoff.ms", "7"),
         ] {
             image.apply(MetadataIndex(1), &MetadataRecord::ConfigSet { scope, key: key.into(), value: value.into() });
         }

@@ -1,5 +1,6 @@
 //! Tests how often the checkpoints search a large source for hidden topics.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -11,7 +12,14 @@ const MARK: Option<MetadataIndex> = Some(MetadataIndex(7));
 
 fn search_at(now: Instant) -> Search {
     let due_at = now + Duration::from_secs(30);
-    Search { found: HiddenTopics::default(), ended_at: now, due_at, revision: 1, loss_index: MARK }
+    Search {
+        found: HiddenTopics::default(),
+        taken: BTreeSet::new(),
+        ended_at: now,
+        due_at,
+        revision: 1,
+        loss_index: MARK,
+    }
 }
 
 #[test]
