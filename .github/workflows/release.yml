@@ -1,4 +1,4 @@
-# Publishes a release when a tag such as v0.1.0 is pushed. The tag must match the version in Cargo.toml.
+# Publishes a release when a tag such as v0.9.0 is pushed. The tag must match the version in Cargo.toml.
 # The repository variable REGISTRY names the host that gets the image and the chart. See docs/contributing.md.
 name: Release
 

@@ -3,7 +3,7 @@ apiVersion: v2
 name: dohle
 description: A Kafka-compatible broker cluster in one binary
 type: application
-version: 0.1.0
-appVersion: 0.1.0
+version: 0.9.0
+appVersion: 0.9.0
 # ValidatingAdmissionPolicy is stable since 1.30.
 kubeVersion: ">=1.30.0-0"

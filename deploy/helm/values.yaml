@@ -1,6 +1,6 @@
 # The chart's values and their defaults. You must set either `secretName` or `insecure`, and `image` if it is empty.
 
-# An image that was built from deploy/Dockerfile, such as registry.example.com/dohle:0.1.0. In the chart of a
+# An image that was built from deploy/Dockerfile, such as registry.example.com/dohle:0.9.0. In the chart of a
 # release, the default is that release's image.
 image: ""
 imagePullPolicy: IfNotPresent
