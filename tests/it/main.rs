@@ -33,6 +33,7 @@ mod mounts;
 mod partition_commands;
 mod process;
 mod programs;
+mod qualify;
 mod quorum;
 mod record_commands;
 mod remote_commands;
