@@ -228,6 +228,10 @@ uuid! {
     /// Identifies one run of a node's process.
     IncarnationId
 }
+uuid! {
+    /// Identifies a user's change of the metadata. It is the same each time that a broker sends the command.
+    CommandId
+}
 
 uuid! {
     /// Identifies one bootstrap of a cluster. Unlike the cluster id, which operators may configure, it is never reused.

@@ -227,7 +227,8 @@ impl Broker {
     ) -> Result<Reply, SubmitError> {
         command.check_size()?;
         let (turn, remaining) = self.0.controller.in_flight.admit(command, origin, max_wait).await?;
-        let (reply, index) = self.0.controller.link.submit(command, origin, remaining).await?;
+        let known = self.image().applied();
+        let (reply, index) = self.0.controller.link.submit_after(known, command, origin, remaining).await?;
         drop(turn);
 
         // The command is committed, so it has succeeded even if this broker does not apply it in time.

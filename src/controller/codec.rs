@@ -265,12 +265,13 @@ pub fn encode_reply(reply: &Reply) -> Kind {
     }
 }
 
-/// Decodes the controller's reply or rejection. Fails on `Kind::NotActive` and `Kind::UnknownOutcome`, which carry no
-/// command result. The caller must handle those two kinds first.
+/// Decodes the controller's reply or rejection. Fails on the kinds that carry no decision, such as `Kind::NotActive`.
 pub(crate) fn decode_reply(reply: Option<Kind>) -> Result<Result<Reply, Rejection>, MalformedRecord> {
     Ok(Ok(match reply.ok_or(MalformedRecord::UnknownKind)? {
         Kind::Rejection(error) => return decode_rejection(error).map(Err),
-        Kind::NotActive(_) | Kind::UnknownOutcome(_) => return Err(MalformedRecord::UnknownKind),
+        Kind::NotActive(_) | Kind::UnknownOutcome(_) | Kind::Interrupted(_) | Kind::TooOld(_) => {
+            return Err(MalformedRecord::UnknownKind);
+        }
         Kind::Done(proto::Done {}) => Reply::Done,
         Kind::NodeId(node) => Reply::NodeId(NodeId(node)),
         Kind::RegisteredEpoch(epoch) => Reply::Registered { epoch: BrokerEpoch(epoch) },

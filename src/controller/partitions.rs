@@ -55,7 +55,7 @@ pub(super) fn create(draft: &mut Draft<'_>, request: &CreatePartitions) -> Resul
 pub(super) fn expand(draft: &mut Draft<'_>, request: &NewPartitions) -> Result<(), Rejection> {
     let NewPartitions { name, count, assignments } = request;
     let Some(topic) = draft.image().topics().named(name) else {
-        return Err(RejectionCode::UnknownTopicOrPartition.with_detail(format!("there is no topic {name}")));
+        return Err(RejectionCode::unknown_topic(name));
     };
     if draft.image().is_internal_topic(name) {
         let reason = format!("cannot add partitions to internal topic {name}: its keys would map to other partitions");

@@ -103,6 +103,11 @@ impl RejectionCode {
         self.because(ErrorCode::from_number(self.number()).explained(detail))
     }
 
+    /// Creates the rejection for a request that names a topic that does not exist.
+    pub(crate) fn unknown_topic(name: &str) -> Rejection {
+        Self::UnknownTopicOrPartition.with_detail(format!("there is no topic {name}"))
+    }
+
     /// Creates the rejection for a request that would create too many partitions at once.
     pub(super) fn too_many_partitions(requested: usize) -> Rejection {
         Self::PolicyViolation.because(format!(

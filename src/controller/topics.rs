@@ -239,7 +239,7 @@ fn delete_one(draft: &mut Draft<'_>, target: &TopicNameOrId) -> DeletedTopic {
 fn unknown_topic(target: &TopicNameOrId) -> DeletedTopic {
     match target {
         TopicNameOrId::Name(name) => {
-            let rejection = RejectionCode::UnknownTopicOrPartition.with_detail(format!("there is no topic {name}"));
+            let rejection = RejectionCode::unknown_topic(name);
             DeletedTopic { name: Some(name.clone()), id: None, outcome: Err(rejection) }
         }
         TopicNameOrId::Id(id) => {

@@ -1,7 +1,4 @@
 //! Handles AlterUsers, which changes SCRAM credentials, and SetSecurityStage, which creates the `admin` user.
-//!
-//! Both commands are safe to resend, because they state the new values. If the first attempt deleted a credential, the
-//! second one changes nothing and reports RESOURCE_NOT_FOUND.
 
 use super::configs::check_stored_delegations;
 use super::draft::Draft;

@@ -16,7 +16,7 @@ pub use super::malformed::MalformedRecord;
 use super::mirror_codec::{decode_mirror_record, encode_mirror_record};
 use super::nodes::{BootKind, BrokerEndpoint, LogReport, LogReports, Registration, StrayTopic, Strays};
 use super::past_names::PastName;
-use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, RecordOrigin};
+use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, Receipt, RecordOrigin};
 use super::remote_codec::{decode_remote_record, encode_remote_record};
 use super::security::AclVersion;
 use super::security_codec::{
@@ -27,8 +27,8 @@ use super::{StateHash, columns};
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
 use crate::base::ids::{
-    BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState, MetadataIndex,
-    NodeId, Offset, PartitionIndex, ProducerId, TopicId, Uuid,
+    BrokerEpoch, ClusterId, CommandId, ControllerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState,
+    MetadataIndex, NodeId, Offset, PartitionIndex, ProducerId, TopicId, Uuid,
 };
 use crate::base::ledger::Owner;
 use crate::config::Roles;
@@ -108,13 +108,14 @@ pub fn decode(at: MetadataIndex, bytes: Bytes) -> Result<MetadataBatch, Metadata
     if !feature_level.is_known() {
         return Err(MetadataError::TooNew { at, level: feature_level });
     }
+    let origins: Result<Vec<_>, _> = message.origins.into_iter().map(decode_origin).collect();
     let header = MetadataHeader {
         controller_epoch: ControllerEpoch(message.controller_epoch),
         sequence: message.sequence,
         wall: WallMillis(message.timestamp_ms),
         state_hash: StateHash(message.state_hash),
         feature_level,
-        origins: message.origins.into_iter().map(decode_origin).collect(),
+        origins: origins.map_err(|reason| MetadataError::Malformed { at, position: 0, reason })?,
     };
     Ok(MetadataBatch { header, records: decode_records(at, message.records)? })
 }
@@ -133,10 +134,11 @@ pub(crate) fn encode_origin(origin: &RecordOrigin) -> proto::Origin {
         acl_version: origin.acl_version.map(|version| version.0),
         detection_ms: origin.detection_ms,
         election_ms: origin.election_ms,
+        receipt: origin.receipt.as_deref().map(encode_receipt),
     }
 }
 
-pub(crate) fn decode_origin(origin: proto::Origin) -> RecordOrigin {
+pub(crate) fn decode_origin(origin: proto::Origin) -> Result<RecordOrigin, MalformedRecord> {
     let proto::Origin {
         principal,
         owner,
@@ -148,9 +150,10 @@ pub(crate) fn decode_origin(origin: proto::Origin) -> RecordOrigin {
         acl_version,
         detection_ms,
         election_ms,
+        receipt,
     } = origin;
     let acl_version = acl_version.map(AclVersion);
-    RecordOrigin {
+    Ok(RecordOrigin {
         principal,
         owner: Owner::new(&owner),
         api,
@@ -161,7 +164,20 @@ pub(crate) fn decode_origin(origin: proto::Origin) -> RecordOrigin {
         acl_version,
         detection_ms,
         election_ms,
-    }
+        receipt: receipt.map(decode_receipt).transpose()?.map(Box::new),
+    })
+}
+
+fn encode_receipt(receipt: &Receipt) -> proto::Receipt {
+    proto::Receipt { command_id: id(receipt.command.0), reply: receipt.reply.clone() }
+}
+
+fn decode_receipt(receipt: proto::Receipt) -> Result<Receipt, MalformedRecord> {
+    Ok(Receipt { command: decode_command_id(&receipt.command_id)?, reply: receipt.reply })
+}
+
+pub(crate) fn decode_command_id(bytes: &Bytes) -> Result<CommandId, MalformedRecord> {
+    uuid(bytes, "command_id").map(CommandId)
 }
 
 /// Encodes one chunk of a snapshot's records, for storage or transfer.

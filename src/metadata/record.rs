@@ -3,6 +3,8 @@
 //! A record holds the result of a decision, never a request. Epochs are explicit so that `apply` can validate them.
 //! Heartbeats, sessions and load are not replicated, so they have no records.
 
+use bytes::Bytes;
+
 use super::StateHash;
 use super::acls::Acl;
 use super::configs::{ConfigName, ConfigScope, ConfigValue};
@@ -19,7 +21,7 @@ use super::security::{AclVersion, SecurityStage};
 use super::users::{ScramCredential, ScramMechanism};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
-    BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, NodeId, PartitionIndex, ProducerId, TopicId,
+    BrokerEpoch, ClusterId, CommandId, ControllerEpoch, DirectoryId, NodeId, PartitionIndex, ProducerId, TopicId,
 };
 use crate::base::ledger::Owner;
 use crate::config::{ResolvedConfig, key};
@@ -192,6 +194,16 @@ pub struct RecordOrigin {
     pub detection_ms: Option<u32>,
     /// For a new active controller, the time from the start of its election until it proposed its first entry.
     pub election_ms: Option<u32>,
+    /// Set by the active controller, for a command that came with an id. Such a command may have no records.
+    pub receipt: Option<Box<Receipt>>,
+}
+
+/// Lets a controller respond to a command that is sent again, without deciding it a second time.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Receipt {
+    pub command: CommandId,
+    /// The encoded reply, or `None` if it was too large.
+    pub reply: Option<Bytes>,
 }
 
 /// The version of the metadata log format, which defines the records and fields that a node must understand. The

@@ -7,14 +7,14 @@ use super::features::TEST_FEATURE;
 use super::nodes::{BootKind, LogReport, LogReports, Registration};
 use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use super::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
-use super::record::{Activation, FeatureLevel, MetadataHeader, PartitionChange, RecordOrigin};
+use super::record::{Activation, FeatureLevel, MetadataHeader, PartitionChange, Receipt, RecordOrigin};
 use super::security::{AclVersion, SecurityStage};
 use super::users::{ScramCredential, ScramMechanism};
 use super::{Delta, Image, MetadataBatch, MetadataRecord, StateHash, snapshot};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
-    BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, LeaderEpoch, LogEnd, LogState, MetadataIndex, NodeId, Offset,
-    PartitionEpoch, PartitionIndex, ProducerId, TopicId, Uuid,
+    BrokerEpoch, ClusterId, CommandId, ControllerEpoch, DirectoryId, LeaderEpoch, LogEnd, LogState, MetadataIndex,
+    NodeId, Offset, PartitionEpoch, PartitionIndex, ProducerId, TopicId, Uuid,
 };
 use crate::base::ledger::Owner;
 use crate::grpc::metadata as proto;
@@ -222,6 +222,7 @@ fn batch(image: &Image, records: Vec<MetadataRecord>) -> MetadataBatch {
         acl_version: Some(AclVersion(0)),
         detection_ms: Some(0),
         election_ms: Some(12),
+        receipt: Some(Box::new(Receipt { command: CommandId(Uuid([9; 16])), reply: Some("a reply".into()) })),
     };
     let header = MetadataHeader {
         controller_epoch: ControllerEpoch(2),

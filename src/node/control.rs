@@ -292,6 +292,7 @@ impl Startup<'_> {
         };
         let (store, log) = worker.call(open).await.map_err(failed)?;
         let (metadata, image) = ImageState::new();
+        let recent_commands = metadata.recent_commands();
         let machine = StateMachine::new(store, self.world.executor.worker("raft-state"), metadata);
         let cluster = identity.roster.cluster;
         let me = self.member(identity);
@@ -299,8 +300,15 @@ impl Startup<'_> {
         let quorum = quorum.with_max_level(FeatureLevel::max_supported(&self.config.settings));
         quorum.update_addresses(&identity.roster.controllers);
         let controller_config = self.controller_config(identity);
-        let (controller, tasks) =
-            Controller::start(self.world, &quorum, log, image, controller_config, self.failure_detector_config());
+        let (controller, tasks) = Controller::start(
+            self.world,
+            &quorum,
+            log,
+            image,
+            recent_commands,
+            controller_config,
+            self.failure_detector_config(),
+        );
         services.quorum.set(quorum.clone());
         services.controller.set(controller.clone());
         services.bootstrap.mark_listening();

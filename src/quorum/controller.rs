@@ -25,6 +25,7 @@ use super::raft::counters::RaftCounts;
 use super::raft::handle::{LeaderTerm, Quorum};
 use super::raft::log::RaftLog;
 use super::raft::types::{Member, RaftId};
+use super::recent_commands::{CommandAttempt, RecentCommands};
 use super::set_once::SetOnce;
 use crate::base::World;
 use crate::base::executor::{Task, Worker};
@@ -78,6 +79,7 @@ impl Controller {
         quorum: &Quorum,
         log: RaftLog,
         image: ImageReceiver,
+        recent_commands: RecentCommands,
         controller_config: ControllerConfig,
         detector_config: FailureDetectorConfig,
     ) -> (Self, ControllerTasks) {
@@ -109,6 +111,7 @@ impl Controller {
             contacts: contacts.clone(),
             session_timeout: detector_config.session_timeout,
             recovery: quorum.cluster.recovery,
+            recent_commands,
             controller_config,
         };
         let active = DecisionLoop {
@@ -247,10 +250,20 @@ impl Controller {
 
     /// Submits a command, and waits until its records are committed and applied on this node.
     pub async fn submit(&self, command: Command, origin: RecordOrigin) -> Result<CommittedReply, DecisionError> {
+        self.submit_attempt(command, origin, None).await
+    }
+
+    /// Like [`Self::submit`]. All attempts with the same id return the result of the one that was committed.
+    pub async fn submit_attempt(
+        &self,
+        command: Command,
+        origin: RecordOrigin,
+        attempt: Option<CommandAttempt>,
+    ) -> Result<CommittedReply, DecisionError> {
         let (responder, response) = oneshot::channel();
         let shutting_down = || DecisionError::NotActive { leader: None };
         let queue = if command.priority() == Priority::User { &self.user_commands } else { &self.cluster_commands };
-        let pending = PendingCommand { command: Arc::new(command), origin, responder: Some(responder) };
+        let pending = PendingCommand { command: Arc::new(command), origin, attempt, responder: Some(responder) };
         queue.send(pending).await.map_err(|_| shutting_down())?;
         response.await.unwrap_or_else(|_| Err(DecisionError::Unknown("the controller is shutting down".to_owned())))
     }

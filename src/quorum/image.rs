@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 use super::raft::state_machine::{ReplicatedState, SnapshotEncoder};
 use super::raft::types::EncodedRecords;
+use super::recent_commands::RecentCommands;
 use crate::base::error::HintedError;
 use crate::base::ids::MetadataIndex;
 use crate::grpc::controller as proto;
@@ -24,13 +25,19 @@ pub type ImageReceiver = watch::Receiver<Arc<Image>>;
 /// The state machine that Raft replicates. It holds the metadata image.
 pub struct ImageState {
     image: watch::Sender<Arc<Image>>,
+    recent_commands: RecentCommands,
 }
 
 impl ImageState {
     /// Creates an empty image, and a receiver for its later versions.
     pub fn new() -> (Self, ImageReceiver) {
         let (image, receiver) = watch::channel(Arc::default());
-        (Self { image }, receiver)
+        (Self { image, recent_commands: RecentCommands::default() }, receiver)
+    }
+
+    /// Returns the window into which this state machine puts the receipts of the entries that it applies.
+    pub fn recent_commands(&self) -> RecentCommands {
+        self.recent_commands.clone()
     }
 }
 
@@ -39,6 +46,8 @@ impl ReplicatedState for ImageState {
         let batch = codec::decode(index, records.0.clone()).map_err(invalid_metadata)?;
         let mut image = Image::clone(&self.image.borrow());
         image.apply_batch(index, &batch).map_err(invalid_metadata)?;
+        let receipts = batch.header.origins.iter().filter_map(|origin| origin.receipt.as_deref());
+        self.recent_commands.apply(index, receipts);
         self.image.send_replace(Arc::new(image));
         Ok(())
     }
@@ -49,7 +58,9 @@ impl ReplicatedState for ImageState {
     }
 
     fn restore(&mut self, bytes: &Bytes) -> io::Result<()> {
-        self.image.send_replace(Arc::new(decode_image(bytes.clone())?));
+        let image = decode_image(bytes.clone())?;
+        self.recent_commands.restart_after(image.applied());
+        self.image.send_replace(Arc::new(image));
         Ok(())
     }
 }

@@ -6,6 +6,7 @@
 //! - `membership` adds, removes and replaces controllers.
 //! - `bootstrap` creates a cluster, or finds and joins an existing one.
 //! - `history` keeps a copy of the committed entries after Raft has purged them.
+//! - `recent_commands` remembers replies, so that a command that is sent again is not decided again.
 //! - `image` holds the committed metadata, and `feed` streams it to subscribers. [`Controller`] is the entry point.
 //!
 //! Votes and entries are synced, in order, before they are acknowledged. A [`RaftId`] is tied to one disk, so a wiped
@@ -23,6 +24,7 @@ pub mod limits;
 mod liveness;
 mod membership;
 mod raft;
+mod recent_commands;
 
 mod controller;
 mod set_once;
@@ -47,4 +49,5 @@ pub use raft::hard_state::HardState;
 pub use raft::log::RaftLog;
 pub use raft::state_machine::{ReplicatedState, SnapshotEncoder, StateMachine};
 pub use raft::types::{EncodedRecords, Member, RaftId, Types};
+pub use recent_commands::{CommandAttempt, RecentCommands};
 pub use set_once::SetOnce;

@@ -27,7 +27,7 @@ use dohle::metadata::{Image, StateHash, codec, snapshot};
 use dohle::quorum::limits::MAX_COMMAND_BYTES;
 use dohle::quorum::{
     Controller, ControllerConfig, ControllerTasks, DecisionError, HardState, ImageState, LeaderTerm, Member,
-    ProposeError, Quorum, RaftLog, RaftTuning, StateMachine,
+    ProposeError, Quorum, RaftLog, RaftTuning, RecentCommands, StateMachine,
 };
 use futures_util::{Stream, StreamExt, stream};
 use proto::feed_frame::Frame;
@@ -81,10 +81,11 @@ impl TestController {
         let hard_state = HardState::open(&*world.disk, &metadata).unwrap();
         let log = RaftLog::open(Arc::clone(&store), Arc::clone(&worker), hard_state).unwrap();
         let (metadata, image) = ImageState::new();
+        let recent = metadata.recent_commands();
         let me = Member { node: NODE, directory: DIRECTORY, address: "127.0.0.1:1".to_owned() };
         let machine = StateMachine::new(store, worker, metadata);
         let quorum = Quorum::start(&world, IDENTITY, me.clone(), log.clone(), machine, tuning).await.unwrap();
-        let (controller, tasks) = start_controller(&world, &quorum, log.clone(), image, session_timeout);
+        let (controller, tasks) = start_controller(&world, &quorum, log.clone(), image, recent, session_timeout);
         if quorum.is_initialized().await.unwrap() {
             quorum.campaign_if_alone().await;
         } else {
@@ -142,6 +143,7 @@ fn start_controller(
     quorum: &Quorum,
     log: RaftLog,
     image: dohle::quorum::ImageReceiver,
+    recent: RecentCommands,
     session_timeout: Duration,
 ) -> (Controller, ControllerTasks) {
     let initial_voters = vec![(NODE, DIRECTORY)];
@@ -157,7 +159,7 @@ fn start_controller(
     };
     let config = ControllerConfig { node: NODE, create_cluster, defaults, settings: ResolvedConfig::default() };
     let detector = FailureDetectorConfig { session_timeout, ..FailureDetectorConfig::default() };
-    Controller::start(world, quorum, log, image, config, detector)
+    Controller::start(world, quorum, log, image, recent, config, detector)
 }
 
 pub fn create_topics(names: &[&str]) -> Command {
@@ -376,7 +378,14 @@ async fn the_feed_sends_no_entries_from_a_log_that_a_snapshot_is_replacing() {
     let index = MetadataIndex(current.applied().0 + 10);
     let installed = snapshot::rebuild(index, current.hash(), snapshot::records(&current)).unwrap();
     let (_sender, image) = watch::channel(Arc::new(installed));
-    let (controller, _) = start_controller(&dohle::host::world(), &fixture.quorum, fixture.log, image, LONG_TIMEOUT);
+    let (controller, _) = start_controller(
+        &dohle::host::world(),
+        &fixture.quorum,
+        fixture.log,
+        image,
+        RecentCommands::default(),
+        LONG_TIMEOUT,
+    );
     assert_eq!(follow(controller.feed(MetadataIndex(0)), &mut Image::default()).await, ["snapshot"]);
 }
 
@@ -421,7 +430,8 @@ async fn the_feed_stays_alive_while_its_snapshot_waits_for_the_worker() {
     let worker = world.executor.worker("shared");
     let executor = SharedWorkerExecutor { inner: Arc::clone(&world.executor), worker: Arc::clone(&worker) };
     let world = World { executor: Arc::new(executor), ..world };
-    let (controller, _) = start_controller(&world, &fixture.quorum, fixture.log, image, LONG_TIMEOUT);
+    let (controller, _) =
+        start_controller(&world, &fixture.quorum, fixture.log, image, RecentCommands::default(), LONG_TIMEOUT);
 
     let (resume, resumed) = mpsc::sync_channel::<()>(0);
     worker.submit(Box::new(move || resumed.recv().unwrap_or_default())).await;

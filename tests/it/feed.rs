@@ -1,6 +1,7 @@
 //! Tests a broker against mock controllers: how it applies streamed metadata and handles lost command responses.
 
 mod heartbeats;
+mod lost_replies;
 
 use std::collections::VecDeque;
 use std::future::{pending, ready};
@@ -63,12 +64,20 @@ type Scripts = Arc<Mutex<VecDeque<Script>>>;
 /// A function that produces a mock controller's reply to a command.
 type CommandHandler = Arc<dyn Fn(Command) -> BoxFuture<'static, Result<proto::SubmitReply, Status>> + Send + Sync>;
 
+/// Like [`CommandHandler`], for tests that need the command's id.
+type RequestHandler =
+    Arc<dyn Fn(proto::SubmitRequest) -> BoxFuture<'static, Result<proto::SubmitReply, Status>> + Send + Sync>;
+
+fn by_command(on_command: CommandHandler) -> RequestHandler {
+    Arc::new(move |request: proto::SubmitRequest| on_command(decode_command(request.command).unwrap()))
+}
+
 /// A mock controller that sends predefined frames on each metadata stream that a broker opens. Once a list of frames
 /// leaves its stream open, all later streams get that same list.
 struct MockController {
     scripts: Scripts,
     current: Mutex<Option<Script>>,
-    on_command: CommandHandler,
+    on_request: RequestHandler,
     /// Notified of each heartbeat.
     heartbeats: watch::Sender<()>,
 }
@@ -100,7 +109,7 @@ impl Controller for MockController {
     }
 
     async fn submit(&self, request: Request<proto::SubmitRequest>) -> Result<Response<proto::SubmitReply>, Status> {
-        (self.on_command)(decode_command(request.into_inner().command).unwrap()).await.map(Response::new)
+        (self.on_request)(request.into_inner()).await.map(Response::new)
     }
 
     async fn apply(&self, _: Request<proto::JoinQuorumRequest>) -> Result<Response<proto::JoinQuorumReply>, Status> {
@@ -136,10 +145,14 @@ impl Controller for MockController {
 
 /// Starts a mock controller, and returns its peer port and address.
 async fn listen(world: &World, scripts: &Scripts, on_command: &CommandHandler) -> (PeerPort, String) {
+    listen_for_requests(world, scripts, by_command(Arc::clone(on_command))).await
+}
+
+async fn listen_for_requests(world: &World, scripts: &Scripts, on_request: RequestHandler) -> (PeerPort, String) {
     let controller = MockController {
         scripts: Arc::clone(scripts),
         current: Mutex::default(),
-        on_command: Arc::clone(on_command),
+        on_request,
         heartbeats: watch::Sender::new(()),
     };
     serve(world, controller).await
@@ -500,19 +513,19 @@ async fn a_retried_deletion_does_not_delete_a_recreated_topic() {
     let named = |fixture: &TestController| fixture.controller.image().topics().named("orders").map(|topic| topic.id);
     let first = named(&fixture);
     let controller = Arc::clone(&fixture);
-    let on_command = move |command: Command| -> BoxFuture<'static, _> {
+    let on_request = move |request: proto::SubmitRequest| -> BoxFuture<'static, _> {
         let fixture = Arc::clone(&controller);
         Box::pin(async move {
-            let (reply, index) = fixture.submit(command).await;
+            let reply = lost_replies::forward(&fixture, request).await;
             if named(&fixture).is_none() {
                 fixture.submit(create_topics(&["orders"])).await;
                 return Err(Status::unavailable("the response was lost"));
             }
-            Ok(proto::SubmitReply { index: index.0, result: Some(encode_reply(&reply)) })
+            Ok(reply)
         })
     };
     let world = dohle::host::world();
-    let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(on_command) as CommandHandler)).await;
+    let (_port, address) = listen_for_requests(&world, &Scripts::default(), Arc::new(on_request)).await;
     let link = ControllerLink::new(world, IDENTITY, vec![address]);
     let delete = DeleteTopics { topics: vec![TopicNameOrId::Name("orders".to_owned())] };
     let (reply, _) = link.submit(&Command::DeleteTopics(delete), &RecordOrigin::default(), TIMEOUT).await.unwrap();

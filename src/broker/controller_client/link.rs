@@ -6,17 +6,21 @@
 //! A call to the active controller may take as long as the caller allows, unless another controller takes over. A
 //! controller with a slow disk would otherwise commit every retry, and none of its replies would arrive in time.
 //!
-//! A command is retried only if it certainly had no effect, or if it is idempotent. A user's command is given up after
-//! a few attempts that got no response, because the command itself may be what stalls each controller. It is also
-//! given up after an error that would recur, because each attempt costs the controller as much as the first.
+//! The cluster's own commands and dry runs are idempotent. A user's change is not, so all its attempts carry one id,
+//! for which the controller returns the first result (`quorum/recent_commands.rs`).
+//!
+//! A user's command is given up after a few attempts that got no response, because the command itself may be what
+//! stalls each controller. It is also given up after an error that would recur, because each attempt costs the
+//! controller as much as the first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::future::Future;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
@@ -73,6 +77,17 @@ enum TimeoutCause {
     Client,
 }
 
+/// The state of the attempts to submit one command.
+#[derive(Default)]
+struct Attempts {
+    /// The number that were sent on a connection to a controller, and got no response.
+    unanswered: AtomicU32,
+    /// The number that were sent, and for which no controller has reported that they had no effect.
+    in_doubt: AtomicU32,
+    /// An index of the metadata log up to which no entry contains the command.
+    after: AtomicU64,
+}
+
 /// The broker's client for the controller quorum. It tracks the known controllers and which one is active.
 pub struct ControllerLink {
     world: World,
@@ -124,13 +139,25 @@ impl ControllerLink {
         origin: &RecordOrigin,
         timeout: Duration,
     ) -> Result<(Reply, MetadataIndex), SubmitError> {
+        self.submit_after(MetadataIndex(0), command, origin, timeout).await
+    }
+
+    /// Like [`Self::submit`], for a caller that has applied the metadata log up to `applied`. A controller can then
+    /// decide a resent change as long as it remembers the commands since that entry.
+    pub async fn submit_after(
+        &self,
+        applied: MetadataIndex,
+        command: &Command,
+        origin: &RecordOrigin,
+        timeout: Duration,
+    ) -> Result<(Reply, MetadataIndex), SubmitError> {
         match command {
             Command::DeleteTopics(request) => self.delete_topics(request, origin, timeout).await,
-            _ => self.submit_with_retries(command, origin, timeout).await,
+            _ => self.submit_with_retries(applied, command, origin, timeout).await,
         }
     }
 
-    /// Deletes topics by id rather than by name, so that a retry cannot delete a new topic with the same name.
+    /// Deletes topics by id rather than by name, so that a late command cannot delete a new topic with the same name.
     async fn delete_topics(
         &self,
         request: &DeleteTopics,
@@ -139,32 +166,50 @@ impl ControllerLink {
     ) -> Result<(Reply, MetadataIndex), SubmitError> {
         let started = Instant::now();
         let find = Command::DryRun(Box::new(Command::DeleteTopics(request.clone())));
-        let (reply, _) = self.submit_with_retries(&find, origin, timeout).await?;
-        let Reply::DeletedTopics(found) = &reply else { unreachable!("unexpected DeleteTopics reply: {reply:?}") };
+        let (reply, found_at) = self.submit_with_retries(MetadataIndex(0), &find, origin, timeout).await?;
+        let Reply::DeletedTopics(mut found) = reply else { unreachable!("unexpected DeleteTopics reply: {reply:?}") };
         let ids = found.iter().filter(|topic| topic.outcome.is_ok()).filter_map(|topic| topic.id);
-        let delete = DeleteTopics { topics: ids.map(TopicNameOrId::Id).collect() };
+        let delete = Command::DeleteTopics(DeleteTopics { topics: ids.map(TopicNameOrId::Id).collect() });
         let remaining = timeout.saturating_sub(started.elapsed());
-        let (_, index) = self.submit_with_retries(&Command::DeleteTopics(delete), origin, remaining).await?;
-        // Report success even for topics that were already gone: an attempt whose reply was lost may have deleted them.
-        Ok((reply, index))
+        let (reply, index) = self.submit_with_retries(found_at, &delete, origin, remaining).await?;
+        let Reply::DeletedTopics(deleted) = reply else { unreachable!("unexpected DeleteTopics reply: {reply:?}") };
+
+        // Another client may have deleted a topic since the dry run.
+        let attempted = found.iter_mut().zip(&request.topics).filter(|(topic, _)| topic.outcome.is_ok());
+        for ((topic, target), result) in attempted.zip(deleted) {
+            topic.outcome = match (result.outcome, target) {
+                (Err(rejection), TopicNameOrId::Name(name)) if rejection.code == RejectionCode::UnknownTopicId => {
+                    Err(RejectionCode::unknown_topic(name))
+                }
+                (outcome, _) => outcome,
+            };
+        }
+        Ok((Reply::DeletedTopics(found), index))
     }
 
     async fn submit_with_retries(
         &self,
+        applied: MetadataIndex,
         command: &Command,
         origin: &RecordOrigin,
         timeout: Duration,
     ) -> Result<(Reply, MetadataIndex), SubmitError> {
-        let request = proto::SubmitRequest {
+        let is_change = command.priority() == Priority::User && !matches!(command, Command::DryRun(_));
+        let mut request = Box::new(proto::SubmitRequest {
             cluster_id: self.cluster.encode(),
             origin: Some(encode_origin(origin)),
+            attempt: is_change.then(|| self.new_attempt()),
             command: Some(encode_command(command).expect("a broker should only submit commands that can be encoded")),
-        };
+        });
         let mut retries = Retries::new(timeout);
         let mut is_retry = false;
-        let unanswered = AtomicU32::new(0);
+        let attempts = Attempts { after: AtomicU64::new(applied.0), ..Attempts::default() };
         loop {
-            match self.try_submit(command, &request, &unanswered, retries.remaining()?).await {
+            if let Some(attempt) = &mut request.attempt {
+                attempt.after_index = attempts.after.load(Ordering::Relaxed);
+                attempt.is_resend = attempts.in_doubt.load(Ordering::Relaxed) > 0;
+            }
+            match self.try_submit(command, &request, &attempts, retries.remaining()?).await {
                 // R10: an earlier attempt may still add its replicas to the ISR, so the leader must keep waiting for
                 // them.
                 Ok(Ok((Reply::AlteredPartitions(all), _))) if is_retry && all.iter().any(|it| it.outcome.is_err()) => {
@@ -173,11 +218,18 @@ impl ControllerLink {
                     return Err(SubmitError::Unknown(reason.to_owned()));
                 }
                 Ok(done) => return done,
-                Err(reason) if is_resent_too_often(command, &unanswered) => return Err(give_up(origin, &reason)),
+                Err(reason) if is_resent_too_often(command, &attempts.unanswered) => {
+                    return Err(give_up(origin, &reason));
+                }
                 Err(reason) => retries.back_off(reason).await,
             }
             is_retry = true;
         }
+    }
+
+    fn new_attempt(&self) -> proto::CommandAttempt {
+        let command_id = Bytes::copy_from_slice(&self.world.entropy.uuid().0);
+        proto::CommandAttempt { command_id, after_index: 0, is_resend: false }
     }
 
     /// Returns the state of the quorum, waiting up to `timeout` for an active controller.
@@ -207,19 +259,20 @@ impl ControllerLink {
         }
     }
 
-    /// Sends a command once. If the outer `Result` is an error, the caller should retry. Increments `unanswered` if the
-    /// command was sent on a connection to a controller, and no response came.
+    /// Sends a command once. If the outer `Result` is an error, the caller should retry.
     async fn try_submit(
         &self,
         command: &Command,
         request: &proto::SubmitRequest,
-        unanswered: &AtomicU32,
+        attempts: &Attempts,
         timeout: Duration,
     ) -> Result<Result<(Reply, MetadataIndex), SubmitError>, HintedError> {
         use proto::submit_reply::Result as Kind;
+        let Attempts { unanswered, in_doubt, after } = attempts;
         let call = |channel| async move {
             // The attempt is counted in advance, because a timeout drops this future.
             unanswered.fetch_add(1, Ordering::Relaxed);
+            in_doubt.fetch_add(1, Ordering::Relaxed);
             let response = client(channel).submit(request.clone()).await;
             // A status has a source only if it describes a failure of the connection.
             let is_answered = response.as_ref().err().is_none_or(|status| status.source().is_none());
@@ -233,7 +286,7 @@ impl ControllerLink {
         };
         let traffic = Traffic::of(command);
         let cause = if traffic == Traffic::Clients { TimeoutCause::Client } else { TimeoutCause::Controller };
-        // Retrying is safe, because every command is either guarded by an epoch or detects that it was already applied.
+        // Retrying is safe, because every command has an id, is guarded by an epoch, or detects its own effect.
         let (address, reply) = self.call_controller(traffic, timeout, cause, call).await?;
         let reply = match reply {
             Ok(reply) => reply,
@@ -241,11 +294,28 @@ impl ControllerLink {
         };
         let index = MetadataIndex(reply.index);
         match reply.result {
-            Some(Kind::NotActive(redirect)) => Err(self.follow_redirect(&address, redirect)),
+            Some(Kind::NotActive(redirect)) => {
+                in_doubt.fetch_sub(1, Ordering::Relaxed);
+                Err(self.follow_redirect(&address, redirect))
+            }
+            Some(Kind::Interrupted(redirect)) => Err(self.follow_redirect(&address, redirect)),
+            Some(Kind::TooOld(_)) => {
+                let reason = format!("{address} does not remember whether it has seen the command");
+                in_doubt.fetch_sub(1, Ordering::Relaxed);
+                if in_doubt.load(Ordering::Relaxed) > 0 {
+                    return Ok(Err(SubmitError::Unknown(reason)));
+                }
+                // No attempt has had an effect, so the command can only be in an entry that is still to be written.
+                after.store(index.0, Ordering::Relaxed);
+                Err(HintedError::new(reason))
+            }
             Some(Kind::UnknownOutcome(unknown)) => Ok(Err(SubmitError::Unknown(unknown.message))),
             other => match decode_reply(other) {
                 Ok(Ok(reply)) => Ok(Ok((reply, index))),
-                Ok(Err(error)) if error.code.is_transient() => Err(HintedError::new(error.message)),
+                Ok(Err(error)) if error.code.is_transient() => {
+                    in_doubt.fetch_sub(1, Ordering::Relaxed);
+                    Err(HintedError::new(error.message))
+                }
                 Ok(Err(error)) => Ok(Err(error.into())),
                 Err(malformed) => Ok(Err(SubmitError::Unknown(format!("invalid reply from {address}: {malformed}")))),
             },

@@ -18,6 +18,7 @@
 //! - Records are proposed only in the term in which they were created.
 //! - A response is sent once the command is committed. If the command changed nothing, the response is sent once a
 //!   quorum has confirmed that this controller is still the leader.
+//! - A command with an id takes effect at most once. `recent_commands.rs` has the rules.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::future::ready;
@@ -48,6 +49,7 @@ use crate::quorum::liveness::stats::{ElectionTimes, LastContacts};
 use crate::quorum::membership::reconciler::VoterReconciler;
 use crate::quorum::raft::handle::{LeaderTerm, ProposeError, Quorum};
 use crate::quorum::raft::log::RaftLog;
+use crate::quorum::recent_commands::{CommandAttempt, Lookup, RecentCommands, create_receipt, stored_reply};
 
 /// Maximum number of commands batched into one entry of the metadata log.
 const MAX_COMMANDS_PER_ENTRY: usize = 512;
@@ -85,6 +87,12 @@ pub enum DecisionError {
     /// The command may or may not have taken effect. The caller must check the metadata to find out.
     #[error("the outcome of the command is unknown: {0}")]
     Unknown(String),
+    /// This controller was replaced while it proposed a command with an id. A resend to its successor gets the outcome.
+    #[error("this controller was replaced while it proposed the command")]
+    Interrupted { leader: Option<String> },
+    /// The attempt was not decided, because an earlier one may be in an entry that this controller does not remember.
+    #[error("the command is older than the replies that this controller remembers")]
+    TooOld { applied: MetadataIndex },
 }
 
 impl From<ProposeError> for DecisionError {
@@ -112,13 +120,14 @@ pub struct ControllerConfig {
 pub(crate) struct PendingCommand {
     pub command: Arc<Command>,
     pub origin: RecordOrigin,
+    pub attempt: Option<CommandAttempt>,
     pub responder: Option<oneshot::Sender<Result<CommittedReply, DecisionError>>>,
 }
 
 impl PendingCommand {
     /// Creates a command that the controller issues itself, so no caller waits for the response.
     pub fn internal(command: Command, api: &str) -> Self {
-        Self { command: Arc::new(command), origin: internal_origin(api), responder: None }
+        Self { command: Arc::new(command), origin: internal_origin(api), attempt: None, responder: None }
     }
 
     /// Returns `false` if the command had a caller, which is no longer waiting.
@@ -127,7 +136,7 @@ impl PendingCommand {
     }
 
     pub(super) fn without_responder(&self) -> Self {
-        Self { command: Arc::clone(&self.command), origin: self.origin.clone(), responder: None }
+        Self { command: Arc::clone(&self.command), origin: self.origin.clone(), attempt: self.attempt, responder: None }
     }
 
     fn respond(self, result: Result<CommittedReply, DecisionError>) {
@@ -170,6 +179,7 @@ pub(crate) struct Decider {
     pub contacts: LastContacts,
     pub session_timeout: Duration,
     pub recovery: RecoveryId,
+    pub recent_commands: RecentCommands,
     pub controller_config: ControllerConfig,
 }
 
@@ -203,9 +213,31 @@ enum DecidedBatch {
     Closed(EncodedEntry),
 }
 
+/// The outcome of one command of an entry.
+enum Outcome {
+    /// The result of a decision, which holds only if the entry is committed.
+    Decided(Result<Reply, Rejection>),
+    /// A response that does not depend on the entry, because the command was not decided.
+    Settled(Result<CommittedReply, DecisionError>),
+}
+
+impl Outcome {
+    fn without_reply() -> Self {
+        let reason = "an earlier attempt was decided, but its reply was too large to keep";
+        Self::Settled(Err(DecisionError::Unknown(reason.to_owned())))
+    }
+}
+
+fn committed_at(index: MetadataIndex, reply: Result<Reply, Rejection>) -> Result<CommittedReply, DecisionError> {
+    match reply {
+        Ok(reply) => Ok(CommittedReply { reply, index }),
+        Err(rejection) => Err(DecisionError::Rejected { rejection, index }),
+    }
+}
+
 /// An entry that is ready to be proposed.
 struct EncodedEntry {
-    /// The encoded records, or `None` if the commands changed nothing.
+    /// The encoded records, or `None` if the commands have neither records nor receipts.
     payload: Option<Bytes>,
     /// The metadata that results from the entry.
     image: Image,
@@ -213,7 +245,7 @@ struct EncodedEntry {
     /// The topics whose `min.insync.replicas` may now exceed their replication factor.
     min_isr_topics: BTreeSet<TopicId>,
     is_failover: bool,
-    replies: Vec<(PendingCommand, Result<Reply, Rejection>)>,
+    replies: Vec<(PendingCommand, Outcome)>,
     started_at: Instant,
 }
 
@@ -225,7 +257,7 @@ struct PendingEntry {
     image: Image,
     records: Vec<MetadataRecord>,
     origins: Vec<RecordOrigin>,
-    replies: Vec<(PendingCommand, Result<Reply, Rejection>)>,
+    replies: Vec<(PendingCommand, Outcome)>,
     bytes: usize,
     started_at: Instant,
 }
@@ -466,6 +498,7 @@ impl DecisionLoop {
     /// Commits an entry through Raft, and responds to each of its commands.
     async fn commit(&self, leader_term: LeaderTerm, entry: EncodedEntry) -> Result<ControllerEpoch, ProposeError> {
         let EncodedEntry { payload, image: draft, epoch, min_isr_topics, is_failover, replies, started_at } = entry;
+        let is_proposed = payload.is_some();
         let committed = match payload {
             Some(payload) => self.quorum.propose(leader_term, payload).await,
             None => self.catch_up(leader_term).await.map(|()| self.image.borrow().applied()),
@@ -476,14 +509,19 @@ impl DecisionLoop {
             }
             min_isr::warn_if_capped(&draft, &min_isr_topics);
         }
-        for (pending, reply) in replies {
-            pending.respond(match &committed {
-                Ok(index) => match reply {
-                    Ok(reply) => Ok(CommittedReply { reply, index: *index }),
-                    Err(rejection) => Err(DecisionError::Rejected { rejection, index: *index }),
-                },
-                Err(error) => Err(error.clone().into()),
-            });
+        for (pending, outcome) in replies {
+            let response = match (outcome, &committed) {
+                (Outcome::Settled(response), _) => response,
+                (Outcome::Decided(reply), Ok(index)) => committed_at(*index, reply),
+                // Another voter may have the entry, and commit it as the next leader.
+                (Outcome::Decided(_), Err(ProposeError::NotLeader { leader }))
+                    if is_proposed && pending.attempt.is_some() =>
+                {
+                    Err(DecisionError::Interrupted { leader: leader.clone() })
+                }
+                (Outcome::Decided(_), Err(error)) => Err(error.clone().into()),
+            };
+            pending.respond(response);
         }
         committed.map(|_| epoch)
     }
@@ -536,6 +574,11 @@ impl Decider {
             && entry.replies.len() < MAX_COMMANDS_PER_ENTRY
             && let Some(pending) = waiting.pop_front()
         {
+            if let Some(outcome) = pending.attempt.and_then(|attempt| self.recall(entry, attempt)) {
+                entry.replies.push((pending, outcome));
+                continue;
+            }
+
             let mut seed = [0; 16];
             self.world.entropy.fill(&mut seed);
             let env = Env {
@@ -559,6 +602,25 @@ impl Decider {
             }
         }
     }
+
+    /// Returns the outcome of an attempt that must not be decided, or `None` if its command is new.
+    ///
+    /// Only one entry is in flight, and a batch is discarded if the log grows while it is decided. An earlier attempt
+    /// that can still be committed is therefore either in `entry` or in an entry that has been applied.
+    fn recall(&self, entry: &PendingEntry, attempt: CommandAttempt) -> Option<Outcome> {
+        let mut receipts = entry.origins.iter().filter_map(|origin| origin.receipt.as_deref());
+        if let Some(receipt) = receipts.find(|receipt| receipt.command == attempt.id) {
+            return Some(stored_reply(receipt.reply.clone()).map_or_else(Outcome::without_reply, Outcome::Decided));
+        }
+        match self.recent_commands.find(attempt) {
+            Lookup::New => None,
+            Lookup::Committed { index, reply } => {
+                let repeat = |reply| Outcome::Settled(committed_at(index, reply));
+                Some(stored_reply(reply).map_or_else(Outcome::without_reply, repeat))
+            }
+            Lookup::TooOld { applied } => Some(Outcome::Settled(Err(DecisionError::TooOld { applied }))),
+        }
+    }
 }
 
 impl PendingEntry {
@@ -576,27 +638,40 @@ impl PendingEntry {
             .iter()
             .any(|it| matches!(it, MetadataRecord::NodeFenced { .. } | MetadataRecord::NodeShuttingDown { .. }));
         let feature_level = image.cluster().feature_level;
+        let is_empty = origins.is_empty();
         let header = MetadataHeader { controller_epoch: epoch, sequence, wall, state_hash, feature_level, origins };
-        let payload = (!records.is_empty()).then(|| codec::encode(&MetadataBatch { header, records }));
+        let payload = (!is_empty).then(|| codec::encode(&MetadataBatch { header, records }));
         EncodedEntry { payload, image, epoch, min_isr_topics, is_failover, replies, started_at }
     }
 
     fn add(&mut self, pending: PendingCommand, env: &Env<'_>) {
-        if let Err(rejection) = check_acl_version(&self.image, pending.origin.acl_version) {
-            return self.replies.push((pending, Err(rejection)));
+        let earlier_records = self.records.len();
+        let reply = self.add_records(&pending, env);
+        let record_count = (self.records.len() - earlier_records) as u32;
+
+        // A resend needs a receipt even without records, unless the broker will try again with the same id.
+        let is_transient = reply.as_ref().is_err_and(|rejection| rejection.code.is_transient());
+        let is_last_resend = pending.attempt.is_some_and(|attempt| attempt.is_resend) && !is_transient;
+        if record_count > 0 || is_last_resend {
+            let receipt = pending.attempt.map(|attempt| Box::new(create_receipt(attempt.id, &reply)));
+            self.bytes += receipt.as_ref().and_then(|receipt| receipt.reply.as_ref()).map_or(0, Bytes::len);
+            self.origins.push(RecordOrigin { record_count, receipt, ..pending.origin.clone() });
         }
+        self.replies.push((pending, Outcome::Decided(reply)));
+    }
+
+    /// Decides a command, adds its records to the entry, and returns its reply.
+    fn add_records(&mut self, pending: &PendingCommand, env: &Env<'_>) -> Result<Reply, Rejection> {
+        check_acl_version(&self.image, pending.origin.acl_version)?;
         let decision = decide(&self.image, &pending.command, env);
         let bytes = codec::encode_chunk(&decision.records).len();
         if bytes > MAX_COMMAND_BYTES {
             let message = format!("the change needs {bytes} bytes of metadata, but the limit is {MAX_COMMAND_BYTES}");
-            return self.replies.push((pending, Err(Rejection { code: RejectionCode::PolicyViolation, message })));
+            return Err(Rejection { code: RejectionCode::PolicyViolation, message });
         }
-        if !decision.records.is_empty() {
-            decision.records.iter().for_each(|record| self.image.apply(env.index, record));
-            self.bytes += bytes;
-            self.origins.push(RecordOrigin { record_count: decision.records.len() as u32, ..pending.origin.clone() });
-            self.records.extend(decision.records);
-        }
-        self.replies.push((pending, decision.reply));
+        decision.records.iter().for_each(|record| self.image.apply(env.index, record));
+        self.bytes += bytes;
+        self.records.extend(decision.records);
+        decision.reply
     }
 }

@@ -45,6 +45,7 @@ async fn request_node_id(peer: &Peer, cluster: ClusterIdentity, directory: Direc
     let request = proto::SubmitRequest {
         cluster_id: cluster.encode(),
         origin: None,
+        attempt: None,
         command: Some(proto::submit_request::Command::AllocateNodeId(proto::AllocateNodeId {
             directory_id: encode_uuid(directory.0),
         })),

@@ -63,6 +63,8 @@ pub(super) fn encode_snapshot(image: &Image, out: &mut Vec<u8>) {
 pub(super) fn redact_entry(entry: proto::Entry) -> io::Result<proto::HistoryEntry> {
     let mut batch = codec::decode(MetadataIndex(entry.index), entry.batch).map_err(invalid_metadata)?;
     batch.header.state_hash = StateHash(0);
+    // Receipts serve only the controllers, and a reply may quote a value that was rejected.
+    batch.header.origins.iter_mut().for_each(|origin| origin.receipt = None);
     remove_remote_records(&mut batch);
     batch.records.iter_mut().for_each(redact);
     Ok(proto::HistoryEntry { index: entry.index, time_ms: batch.header.wall.0, batch: codec::encode(&batch) })
@@ -109,7 +111,28 @@ fn redact(record: &mut MetadataRecord) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::clock::WallMillis;
+    use crate::base::ids::{CommandId, ControllerEpoch, TopicId};
     use crate::metadata::mirrors::{Mirror, MirrorRecord};
+    use crate::metadata::record::{FeatureLevel, MetadataHeader, Receipt, RecordOrigin};
+
+    #[test]
+    fn the_history_has_no_receipts() {
+        let receipt = Some(Box::new(Receipt { command: CommandId::default(), reply: Some("a reply".into()) }));
+        let origin = |record_count, receipt| RecordOrigin { record_count, receipt, ..RecordOrigin::default() };
+        let header = MetadataHeader {
+            controller_epoch: ControllerEpoch(1),
+            sequence: 0,
+            wall: WallMillis(0),
+            state_hash: StateHash(0),
+            feature_level: FeatureLevel::MAX,
+            origins: vec![origin(0, receipt.clone()), origin(1, receipt)],
+        };
+        let records = vec![MetadataRecord::TopicDeleted { topic: TopicId::default() }];
+        let entry = proto::Entry { index: 1, batch: codec::encode(&MetadataBatch { header, records }) };
+        let kept = codec::decode(MetadataIndex(1), redact_entry(entry).unwrap().batch).unwrap();
+        assert_eq!(kept.header.origins, [origin(1, None)]);
+    }
 
     #[test]
     fn the_history_has_no_credentials_for_the_source_of_a_mirror() {

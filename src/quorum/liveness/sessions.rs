@@ -269,7 +269,7 @@ impl SessionMonitor {
             FenceReason::SessionTimeout => format!("session timed out after {:.1} s", silent.as_secs_f64()),
         };
         origin.detection_ms = self.detection_ms(state, node).filter(|_| reason != FenceReason::Goodbye);
-        let pending = PendingCommand { command: Arc::new(command), origin, responder: Some(responder) };
+        let pending = PendingCommand { command: Arc::new(command), origin, attempt: None, responder: Some(responder) };
         if self.commands.try_send(pending).is_err() {
             state.fencing.remove(&node);
             return None; // the queue is full; the next tick reports the node again

@@ -10,8 +10,8 @@ use crate::base::ids::MetadataIndex;
 use crate::controller::{Priority, Reply, codec};
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::{ResponseStream, Streaming, controller as proto};
-use crate::metadata::codec::decode_origin;
-use crate::quorum::{Bootstrap, CommittedReply, Controller, DecisionError, Member, SetOnce};
+use crate::metadata::codec::{MalformedRecord, decode_origin};
+use crate::quorum::{Bootstrap, CommandAttempt, CommittedReply, Controller, DecisionError, Member, SetOnce};
 use proto::controller_server::ControllerServer;
 use proto::submit_reply::Result as Outcome;
 use proto::submit_request::Command as EncodedCommand;
@@ -39,17 +39,19 @@ pub(crate) fn service(
 
 impl proto::controller_server::Controller for ControllerService {
     async fn submit(&self, request: Request<proto::SubmitRequest>) -> Result<Response<proto::SubmitReply>, Status> {
-        let proto::SubmitRequest { cluster_id, origin, command } = request.into_inner();
+        let proto::SubmitRequest { cluster_id, origin, attempt, command } = request.into_inner();
         let controller = self.controller_for(&cluster_id)?;
         let worker = controller.codec_worker();
         let is_large = command.as_ref().is_some_and(is_large_user_command);
         let decode = move || codec::decode_command(command);
         let command = if is_large { worker.compute(decode).await } else { decode() };
-        let command = command.map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let invalid = |error: MalformedRecord| Status::invalid_argument(error.to_string());
+        let command = command.map_err(invalid)?;
 
         let is_from_user = command.priority() == Priority::User;
-        let origin = decode_origin(origin.unwrap_or_default());
-        let outcome = controller.submit(command, origin).await;
+        let origin = decode_origin(origin.unwrap_or_default()).map_err(invalid)?;
+        let attempt = attempt.as_ref().map(CommandAttempt::decode).transpose().map_err(invalid)?;
+        let outcome = controller.submit_attempt(command, origin, attempt).await;
 
         let items = outcome.as_ref().map_or(0, |committed| count_items(&committed.reply));
         let is_reply_large = is_large || (is_from_user && items > MAX_INLINE_REPLY_ITEMS);
@@ -167,6 +169,8 @@ fn to_submit_reply(outcome: Result<CommittedReply, DecisionError>) -> proto::Sub
             (index.0, Outcome::Rejection(codec::encode_rejection(&rejection)))
         }
         Err(DecisionError::NotActive { leader }) => (0, Outcome::NotActive(not_active(leader))),
+        Err(DecisionError::Interrupted { leader }) => (0, Outcome::Interrupted(not_active(leader))),
+        Err(DecisionError::TooOld { applied }) => (applied.0, Outcome::TooOld(proto::Done {})),
         Err(DecisionError::Unknown(message)) => (0, Outcome::UnknownOutcome(proto::UnknownOutcome { message })),
     };
     proto::SubmitReply { index, result: Some(result) }

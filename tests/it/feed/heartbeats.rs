@@ -124,7 +124,7 @@ impl Fixture {
         let controller = MockController {
             scripts: Arc::new(Mutex::new([register_two_brokers(&dir)].into_iter().collect())),
             current: Mutex::default(),
-            on_command: accept_only_registration(on_failure),
+            on_request: super::by_command(accept_only_registration(on_failure)),
             heartbeats: on_heartbeat,
         };
         let world = dohle::host::world();

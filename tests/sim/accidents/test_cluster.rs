@@ -215,9 +215,11 @@ impl TestCluster<'_> {
         let identity = self.hosts.all.iter().filter_map(|host| host.identity()).max_by_key(|it| it.recovery);
         let (world, identity) = (self.new_world(), identity.ok_or("no node is running")?);
         let addresses = names.iter().map(|name| format!("{name}:9093")).collect();
+        let applied = self.image().applied();
         Ok(async move {
             let link = ControllerLink::new(world, identity, addresses);
-            link.submit(&command, &RecordOrigin::default(), timeout).await.map(drop).map_err(|error| error.to_string())
+            let result = link.submit_after(applied, &command, &RecordOrigin::default(), timeout).await;
+            result.map(drop).map_err(|error| error.to_string())
         })
     }
 
