@@ -26,6 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use prost::Message;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tracing::{info, warn};
@@ -654,8 +655,10 @@ impl PendingEntry {
         let is_last_resend = pending.attempt.is_some_and(|attempt| attempt.is_resend) && !is_transient;
         if record_count > 0 || is_last_resend {
             let receipt = pending.attempt.map(|attempt| Box::new(create_receipt(attempt.id, &reply)));
-            self.bytes += receipt.as_ref().and_then(|receipt| receipt.reply.as_ref()).map_or(0, Bytes::len);
-            self.origins.push(RecordOrigin { record_count, receipt, ..pending.origin.clone() });
+            let origin = RecordOrigin { record_count, receipt, ..pending.origin.clone() };
+            // An origin can be much larger than its records, because it holds the reply and the client's id.
+            self.bytes += codec::encode_origin(&origin).encoded_len();
+            self.origins.push(origin);
         }
         self.replies.push((pending, Outcome::Decided(reply)));
     }
