@@ -19,7 +19,7 @@ jobs:
       matrix:
         job:
           [sim, mutants, fuzz, chaos, cost, neighbour, clients, librdkafka, flink, mirror, streams, tiering,
-           kubernetes, advisories]
+           soak, kubernetes, advisories]
     env:
       RUSTUP_TOOLCHAIN: "1.95"
     steps:

@@ -1,0 +1,1 @@
+"""The parts of the soak test, which `confluent_kafka_soak.py` runs."""
