@@ -6,7 +6,8 @@
 #   deploy/benchmark.sh --render --docs docs   publishes the saved results as docs/benchmark.md
 #   deploy/benchmark.sh --help                 lists the cases and the other options
 #
-# Run it on an otherwise idle Linux machine with 16 GiB of memory and 20 GB of free space in TMPDIR.
+# Run it on an otherwise idle Linux machine with 16 GiB of memory and 20 GB of free space in TMPDIR. The two
+# sustained cases create a memory cgroup, which usually needs root.
 set -euo pipefail
 repository=$(cd "$(dirname "$0")/.." && pwd)
 compare=$repository/tests/bench/compare.py

@@ -10,6 +10,8 @@
 //   acknowledge BOOTSTRAP TOPIC RATE SECONDS     measures the time until records are acknowledged
 //   deliver BOOTSTRAP TOPIC RATE SECONDS         measures the time until a consumer receives them
 //   failover BOOTSTRAP TOPIC PID                 kills a process, and measures the longest gap in acknowledgements
+//   sustain BOOTSTRAP TOPIC RATE SECONDS RECORD_BYTES CATCH_UP
+//                                                measures both times, optionally with a consumer of old records
 
 import java.io.*;
 import java.nio.ByteBuffer;
@@ -58,6 +60,8 @@ public class Driver {
             case "acknowledge" -> acknowledge(bootstrap, topic, Long.parseLong(words[3]), Long.parseLong(words[4]));
             case "deliver" -> deliver(bootstrap, topic, Long.parseLong(words[3]), Long.parseLong(words[4]));
             case "failover" -> failover(bootstrap, topic, Long.parseLong(words[3]));
+            case "sustain" -> sustain(bootstrap, topic, Long.parseLong(words[3]), Long.parseLong(words[4]),
+                    Integer.parseInt(words[5]), Boolean.parseBoolean(words[6]));
             default -> throw new IllegalArgumentException("unknown command " + words[0]);
         }
         return output.toString().lines().reduce("done", (previous, last) -> last);
@@ -113,13 +117,19 @@ public class Driver {
         final String topic;
         final int partitions;
         final long start;
-        final byte[] value = new byte[RECORD_BYTES];
+        final byte[] value;
         volatile Exception failure;
         long sent;
+        long deadline = Long.MAX_VALUE; // nothing is sent after this time, even if it was due earlier
 
         OpenLoop(String bootstrap, String topic) {
+            this(producer(bootstrap, true), topic, RECORD_BYTES);
+        }
+
+        OpenLoop(KafkaProducer<byte[], byte[]> producer, String topic, int recordBytes) {
+            this.producer = producer;
             this.topic = topic;
-            producer = producer(bootstrap, true);
+            value = new byte[recordBytes];
             partitions = producer.partitionsFor(topic).size();
             new Random(1).nextBytes(value);
             start = System.nanoTime();
@@ -132,7 +142,7 @@ public class Driver {
         void sendUntil(long end, long rate, Listener listener) {
             for (; ; sent++) {
                 long due = rate == 0 ? System.nanoTime() : start + sent * SECOND / rate;
-                if (due >= end) {
+                if (due >= end || System.nanoTime() >= deadline) {
                     return;
                 }
                 while (System.nanoTime() < due) {
@@ -179,7 +189,11 @@ public class Driver {
         }
 
         void print() {
-            System.out.printf(Locale.ROOT, "{\"rate\": %d, \"p50\": %f, \"p99\": %f, \"p999\": %f}%n",
+            System.out.println(toJson());
+        }
+
+        String toJson() {
+            return String.format(Locale.ROOT, "{\"rate\": %d, \"p50\": %f, \"p99\": %f, \"p999\": %f}",
                     completedInTime * SECOND / (end - start), histogram.getValueAtPercentile(50) / 1e6,
                     histogram.getValueAtPercentile(99) / 1e6, histogram.getValueAtPercentile(99.9) / 1e6);
         }
@@ -216,6 +230,88 @@ public class Driver {
                 }
             }
             latencies.print();
+        }
+    }
+
+    /** Returns a consumer of all partitions, which continues at the start of a log if retention overtakes it. */
+    static KafkaConsumer<byte[], byte[]> assignedConsumer(String bootstrap, String topic) {
+        Map<String, Object> settings = Map.of("bootstrap.servers", bootstrap, "auto.offset.reset", "earliest",
+                "check.crcs", false, "receive.buffer.bytes", -1);
+        var consumer = new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer());
+        var partitions = consumer.partitionsFor(topic).stream();
+        consumer.assign(partitions.map(it -> new TopicPartition(topic, it.partition())).toList());
+        return consumer;
+    }
+
+    static long sum(Map<TopicPartition, Long> offsets) {
+        return offsets.values().stream().mapToLong(Long::longValue).sum();
+    }
+
+    /** Reads the logs from their start to their present end, again and again until `end`. Returns the bytes read. */
+    static long catchUp(String bootstrap, String topic, long end) {
+        long bytes = 0;
+        try (var consumer = assignedConsumer(bootstrap, topic)) {
+            var partitions = consumer.assignment();
+            while (System.nanoTime() < end) {
+                var targets = consumer.endOffsets(partitions);
+                consumer.seekToBeginning(partitions);
+                consumer.resume(partitions);
+                while (System.nanoTime() < end && consumer.paused().size() < partitions.size()) {
+                    for (var record : consumer.poll(Duration.ofMillis(100))) {
+                        bytes += record.value().length;
+                    }
+                    consumer.pause(partitions.stream().filter(it -> consumer.position(it) >= targets.get(it)).toList());
+                }
+            }
+        }
+        return bytes;
+    }
+
+    static void sustain(String bootstrap, String topic, long rate, long seconds, int recordBytes, boolean withCatchUp)
+            throws Exception {
+        Map<String, Object> settings = Map.of("bootstrap.servers", bootstrap, "linger.ms", 0, "batch.size", 256 << 10,
+                "buffer.memory", 128 << 20, "send.buffer.bytes", -1);
+        try (var tail = assignedConsumer(bootstrap, topic)) {
+            var partitions = tail.assignment();
+            long firstStart = sum(tail.beginningOffsets(partitions));
+            var firstEnds = tail.endOffsets(partitions);
+            firstEnds.forEach(tail::seek);
+
+            var producer = new KafkaProducer<>(settings, new ByteArraySerializer(), new ByteArraySerializer());
+            var load = new OpenLoop(producer, topic, recordBytes);
+            var acknowledged = new Latencies(load, seconds);
+            var delivered = new Latencies(load, seconds);
+            load.deadline = acknowledged.end + SECOND;
+            var sent = new FutureTask<>(() -> {
+                try (load) {
+                    load.sendUntil(acknowledged.end, rate, (partition, due) -> acknowledged.record(due));
+                }
+                return load.sent;
+            });
+            var oldBytes = new FutureTask<>(() -> withCatchUp ? catchUp(bootstrap, topic, acknowledged.end) : 0);
+            new Thread(sent).start();
+            new Thread(oldBytes).start();
+
+            // The positions decide when to stop, because retention can delete records that a slow tail has not read.
+            long received = 0;
+            long firstEnd = sum(firstEnds);
+            while (!sent.isDone() || partitions.stream().mapToLong(tail::position).sum() < firstEnd + sent.get()) {
+                for (var record : tail.poll(Duration.ofMillis(100))) {
+                    delivered.record(ByteBuffer.wrap(record.value()).getLong());
+                    received++;
+                }
+            }
+
+            // Omitting the records that were due but never sent would make an overloaded server look faster.
+            for (long unsent = load.sent; load.start + unsent * SECOND / rate < acknowledged.end; unsent++) {
+                acknowledged.record(load.start + unsent * SECOND / rate);
+                delivered.record(load.start + unsent * SECOND / rate);
+            }
+            long deleted = sum(tail.beginningOffsets(partitions)) - firstStart;
+            System.out.printf(Locale.ROOT, "{\"producer\": %s, \"tail\": %s, \"sent\": %d, \"missed\": %d, "
+                    + "\"deleted\": %d, \"catch_up_bytes\": %d, \"seconds\": %d}%n", acknowledged.toJson(),
+                    delivered.toJson(), load.sent, load.sent - received, deleted, oldBytes.get(),
+                    (acknowledged.end - load.start) / SECOND);
         }
     }
 

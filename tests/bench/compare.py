@@ -10,7 +10,7 @@ import statistics, subprocess, sys, tempfile, threading, time, traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import report
+import report, sustained
 from harness import KAFKA, Client, Cluster, alternate, batch, cpu_seconds, create_certificate, encode, frame, prefault
 from harness import wait_until
 
@@ -32,12 +32,12 @@ class Driver:
 
     process = None
 
-    def call(self, *words):
+    def call(self, *words, seconds=0):
         if not self.process:
             environment = os.environ | {"KAFKA_TOOLS_JVM": DRIVER_JVM, "KAFKA_TOOLS_LOG": "error"}
             pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
             self.process = subprocess.Popen([TOOLS, HERE / "Driver.java"], env=environment, **pipes)
-        timeout = threading.Timer(60 + 10 * args.seconds, self.process.kill)
+        timeout = threading.Timer(seconds or 60 + 10 * args.seconds, self.process.kill)
         timeout.start()
         try:
             print(*words, file=self.process.stdin, flush=True)
@@ -69,11 +69,11 @@ class Driver:
 driver = Driver()
 
 
-def start_cluster(variant, nodes):
+def start_cluster(variant, nodes, more_settings=(), launcher=(), kafka_flags=""):
     settings, environment = SETTINGS + [f"min.insync.replicas={min(nodes, 2)}", *tls_settings], {}
     if variant == "kafka":
         settings.append("log.initial.task.delay.ms=100")  # Kafka would delete no files in its first 30 s
-        environment = {"KAFKA_SERVER_JVM": KAFKA_JVM, "KAFKA_SERVER_LOG": "warn"}
+        environment = {"KAFKA_SERVER_JVM": f"{KAFKA_JVM} {kafka_flags}", "KAFKA_SERVER_LOG": "warn"}
     else:
         settings.append("dohle.topic.delete.grace.ms=0")
     if variant in FSYNC_DELAYS_MS:
@@ -81,7 +81,23 @@ def start_cluster(variant, nodes):
     if delay := FSYNC_DELAYS_MS.get(variant):
         environment = {"LD_PRELOAD": str(compile_c("slow_fsync", "-shared", "-fPIC")), "FSYNC_DELAY_MS": str(delay)}
     program = {"kafka": KAFKA, "baseline": args.baseline}.get(variant, args.dohle)
-    return Cluster(program, nodes, settings, ("PLAINTEXT", "SSL"), environment)
+    return Cluster(program, nodes, [*settings, *more_settings], ("PLAINTEXT", "SSL"), environment, launcher)
+
+
+def save_logs(cluster, prefix):
+    for log in cluster.directory.glob("*.log"):
+        shutil.copy(log, args.out / f"{prefix}-{log.name}")
+
+
+@contextlib.contextmanager
+def own_cluster(variant, settings=(), **options):
+    """Runs three nodes for one round of a long case, and keeps their logs if it fails."""
+    with start_cluster(variant, 3, settings, **options) as cluster:
+        try:
+            yield cluster
+        except Exception:
+            save_logs(cluster, f"{time.strftime('%H%M%S')}-{variant}")
+            raise
 
 
 def stop_clusters(keep=lambda variant, cluster: False):
@@ -286,6 +302,16 @@ class Case:
     is_slow: bool = False
 
 
+@dataclasses.dataclass
+class LongCase:
+    title: str
+    prepare: callable  # returns an object of sustained.py, which has `conditions` and `measure(variant)`
+
+
+def sustained_case(title, with_catch_up):
+    return LongCase(title, lambda: sustained.Sustained(args, own_cluster, driver, with_catch_up))
+
+
 def raw_case(title, nodes, records, record_bytes=1000, **options):
     measure = functools.partial(raw_requests, records=records, record_bytes=record_bytes, **options)
     floor_bytes = records * record_bytes if records > 1 and not options else 0
@@ -315,7 +341,12 @@ CASES = {
     "end-to-end": Case("3 replicas, end to end at half of the maximum rate", 3, end_to_end),
     "cold-reads": Case("3 replicas, producer and cold reads", 3, cold_reads, is_slow=True),
     "java-partitions": java_case("1,000 partitions", 500_000, is_slow=True, record_bytes=100, partitions=1000),
-    "failover": Case("3 replicas, kill -9 of a node", 3, failover, is_slow=True),  # last, because it restarts the JVMs
+    "failover": Case("3 replicas, kill -9 of a node", 3, failover, is_slow=True),  # late, because it restarts the JVMs
+    "sustained": sustained_case("3 replicas, sustained writes", False),
+    "sustained-catch-up": sustained_case("3 replicas, sustained writes and a consumer of old records", True),
+    "active-partitions": LongCase(
+        "3 replicas, many active partitions, kill -9", lambda: sustained.ActivePartitions(args, own_cluster)
+    ),
 }
 
 
@@ -336,13 +367,28 @@ def run_round(case, variant, result):
         result["repeated"] = f"{variant}: {error}"
         return run_round(case, variant, result)
     seconds = time.monotonic() - start
-    numbers = " ".join(f"{key}={report.number(value)}" for key, value in values.items() if key != "details")
-    print(f"  {variant:11} {seconds:5.1f} s  {numbers}", flush=True)
+    numbers = " ".join(f"{key}={report.number(values[key])}" for key in values if key not in ("details", "notes"))
+    print(f"  {variant:11} {seconds:5.1f} s  {numbers}", *values.get("notes", []), sep="\n    ", flush=True)
     return values | {"idle_cores": (cpu_seconds(idle) - before) / seconds}
 
 
+def servers():
+    return ["kafka"] * args.kafka + ["dohle"] + ["baseline"] * bool(args.baseline)
+
+
+def run_long_case(case, result):
+    stop_clusters()
+    result["is_long"] = True
+    prepared = case.prepare()
+    result["conditions"] = prepared.conditions
+    print(*(f"  {key}: {value}" for key, value in prepared.conditions.items()), sep="\n", flush=True)
+    for variant in alternate(servers(), args.long_rounds):
+        values = run_round(Case(case.title, 0, prepared.measure), variant, result)
+        result["rounds"].setdefault(variant, []).append(values)
+
+
 def run_case(case, result):
-    variants = ["kafka"] * args.kafka + ["dohle"] + ["baseline"] * bool(args.baseline)
+    variants = servers()
     variants += ["floor"] * bool(case.floor_bytes) + [*FSYNC_DELAYS_MS] * (case.with_fsync and args.fsync)
     stop_clusters(keep=lambda variant, cluster: variant == "kafka" and len(cluster.ports) == case.nodes)
     is_new_jvm = args.kafka and case.nodes and "kafka" not in clusters
@@ -403,23 +449,24 @@ def run_cases(names):
         print(f"{name}: {CASES[name].title}", flush=True)
         start, result = time.monotonic(), {"title": CASES[name].title, "warm_up": [], "rounds": {}}
         try:
-            run_case(CASES[name], result)
+            run = run_long_case if isinstance(CASES[name], LongCase) else run_case
+            run(CASES[name], result)
         except Exception as error:
             traceback.print_exc()
             result["error"] = f"{type(error).__name__}: {error}"
             failed.append(name)
             for variant, cluster in clusters.items():
-                for log in cluster.directory.glob("*.log"):
-                    shutil.copy(log, args.out / f"{name}-{variant}-{log.name}")
+                save_logs(cluster, f"{name}-{variant}")
             stop_clusters()
-        result |= {"conditions": conditions, "seconds": round(time.monotonic() - start)}
+        result["conditions"] = conditions | result.get("conditions", {})
+        result["seconds"] = round(time.monotonic() - start)
         (args.out / f"{name}.json").write_text(json.dumps(result, indent=1))
         print(f"  {'failed' if name in failed else 'finished'} after {result['seconds']} s", flush=True)
     return failed
 
 
 def parse_arguments():
-    cases = "cases:\n" + "\n".join(f"  {name:18}{case.title}" for name, case in CASES.items())
+    cases = "cases:\n" + "\n".join(f"  {name:20}{case.title}" for name, case in CASES.items())
     parser = argparse.ArgumentParser(description=__doc__, epilog=cases, formatter_class=argparse.RawTextHelpFormatter)
     add = parser.add_argument
     add("cases", nargs="*", metavar="CASE", help="the cases to run (default: all)")
@@ -431,11 +478,12 @@ def parse_arguments():
     add("--seconds", type=int, default=2, help="scales the length of each measurement (default: 2)")
     add("--warm-up", type=int, default=10, help="seconds of warm-up for each case, more for a new JVM (default: 10)")
     gib = min(16, int(meminfo_gib("MemAvailable") * 0.7))
-    add("--prefault", type=int, default=gib, help=f"GiB of memory to touch before the first case (default: {gib})")
+    add("--prefault", type=int, default=gib, help=f"GiB of memory to touch first, or 0 for none (default: {gib})")
     add("--rate", type=int, help="records/s in end-to-end (default: half of the maximum of Kafka, if it runs)")
     add("--out", type=Path, default=REPOSITORY / "target/benchmark", help="directory of the JSON results")
     add("--docs", type=Path, help="directory of benchmark.md and its images (default: OUT)")
     add("--render", action="store_true", help="only write the page, from the saved results")
+    sustained.add_options(parser)
     arguments = parser.parse_args()
     if unknown := set(arguments.cases) - set(CASES):
         parser.error(f"unknown case {min(unknown)}; --help lists the cases")
@@ -448,11 +496,17 @@ def parse_arguments():
     return arguments
 
 
+def exit_on_signal(number, _):
+    signal.signal(number, signal.SIG_IGN)  # `timeout` sends its signal twice, which would interrupt the cleanup
+    sys.exit(128 + number)
+
+
 if __name__ == "__main__":
     args, failed = parse_arguments(), []
     if not args.render:
         args.out.mkdir(parents=True, exist_ok=True)
-        signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+        for ending in (signal.SIGTERM, signal.SIGHUP):
+            signal.signal(ending, exit_on_signal)
         resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
         with contextlib.ExitStack() as cleanup:
             work = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))

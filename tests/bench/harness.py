@@ -87,14 +87,16 @@ class Client:
 class Cluster:
     """Dohle or Kafka nodes on loopback. Leaving the `with` block kills them and deletes their data.
 
-    `program` is a dohle binary or `KAFKA`. The first node has the index 0 and the node id 1.
+    `program` is a dohle binary or `KAFKA`. The first node has the index 0 and the node id 1. `launcher` is a command,
+    such as `prlimit`, that replaces itself with the program.
     """
 
-    def __init__(self, program, nodes=1, settings=(), protocols=("PLAINTEXT",), environment=None):
+    def __init__(self, program, nodes=1, settings=(), protocols=("PLAINTEXT",), environment=None, launcher=()):
         self.program, self.is_kafka, self.settings, self.protocols = program, program == KAFKA, settings, protocols
         self.ports = [{name: free_port() for name in [*protocols, "CONTROLLER", "admin"]} for _ in range(nodes)]
         self.directory, self.processes = Path(tempfile.mkdtemp(prefix="dohle-bench-")), {}
         self.environment = os.environ | (environment or {})
+        self.launcher = launcher
         with contextlib.ExitStack() as on_failure:
             on_failure.push(self)
             for node in range(nodes):
@@ -129,7 +131,7 @@ class Cluster:
         command += [] if self.is_kafka else ["--node-id", str(node + 1)]
         command += [word for setting in self.settings for word in ("--set", setting)]
         with open(f"{directory}.log", "a") as log:
-            self.processes[node] = subprocess.Popen(command, stderr=log, env=self.environment)
+            self.processes[node] = subprocess.Popen([*self.launcher, *command], stderr=log, env=self.environment)
 
     def add_node(self):
         """Starts another node, and waits until it lists every node."""

@@ -7,6 +7,8 @@ from harness import spread
 MEASUREMENTS = {
     "cpu": "CPU s/GB",
     "throughput": "MB/s",
+    "achieved": "Achieved MB/s",
+    "busy": "All cores, % busy",
     "p50": "p50, ms",
     "p99": "p99, ms",
     "p999": "p99.9, ms",
@@ -14,6 +16,14 @@ MEASUREMENTS = {
     "p99_cold": "p99 with reads, ms",
     "slowdown": "p99 with / without",
     "cold_throughput": "Cold reads, MB/s",
+    "tail_p99": "End-to-end p99, ms",
+    "tail_p99_alone": "End-to-end p99 without reads, ms",
+    "disk_reads": "Disk reads, MB/s",
+    "disk_per_cold": "Disk reads / cold reads",
+    "isr_shrinks": "ISR shrinks",
+    "new_leaders": "New leaders, s",
+    "writable": "New leaders accept writes, s",
+    "write_time": "The same writes without a kill, s",
     "gap": "Longest gap, s",
     "restart": "Restart, s",
     "ready": "Ready, s",
@@ -27,7 +37,7 @@ CHARTS = {
     "throughput": ("Throughput, Dohle / Kafka (higher is better)", ["throughput"]),
     "latency": (
         "Latency, Dohle / Kafka (lower is better)",
-        ["p99", "p999", "p99_cold", "gap", "restart", "first_record"],
+        ["p99", "p999", "p99_cold", "tail_p99", "gap", "writable", "restart", "first_record"],
     ),
 }
 GREY, BLUE = "#768390", "#2f81f7"  # both are readable on white and on black
@@ -79,6 +89,32 @@ METHOD = """\
   client is an idempotent Java producer with `linger.ms=0`, which sends 1,000 records per second. Both systems keep
   their default `broker.session.timeout.ms`, which is 9 s in Kafka and 3 s in Dohle. **Restart** is the time from
   starting that node, with 200 MB of records, until it is in sync again."""
+
+LONG_METHOD = """\
+## Method of the long cases
+
+The sustained cases and the one with active partitions differ from the others. Each round starts a new cluster, and no
+other system runs meanwhile.
+
+- **The disk's rate** is that of four writers that bypass the page cache, in the second half of their run. The nodes
+  share the disk, so the producer sends a third of the load that the disk is meant to get.
+- **The page cache** is limited by one memory cgroup for the three nodes. Its limit follows their private memory, so a
+  heap takes nothing from the cache. With cgroup v1, Linux applies its limits on dirty pages only to the whole machine,
+  so write-back starts later than on a machine that has this little memory.
+- **Sustained writes** come from a Java producer with 10 KB records, `linger.ms=0` and batches of up to 256 KiB. The
+  warm-up starts once the logs have reached their retention size. Latencies start when a record is due, and end with
+  its acknowledgement or, end to end, at a consumer of the tail. A record that was due but never sent counts with the
+  time that it had waited.
+- **ISR shrinks** are the replicas that leave an ISR in the Metadata responses of a node. Each node is asked ten times
+  a second, so a shorter absence can be missed.
+- **The consumer of old records** starts after a measurement without it. It reads as fast as it can, up to the offsets
+  that were the end when it started, and then starts again. These are the cold reads. If the tail stays in memory, the
+  end-to-end p99 stays close to the producer's, and the servers read no more from the disk than this consumer receives.
+  A higher ratio means that the tail came from the disk too, or that pages were read ahead and evicted unused.
+- **With active partitions**, each node is killed once, and a round shows the slowest of the three times. New leaders
+  accept writes when each partition that the node led has acknowledged a record with `acks=all`. The client writes to
+  one topic of 1,000 partitions after the other, which also takes time without a kill. Before the restart, every
+  partition gets a record that the node lacks."""
 
 
 def number(value):
@@ -189,15 +225,27 @@ def describe_failures(results):
                 yield textwrap.fill(f"**{result['title']}.** {outcome}: `{' '.join(result[key].split())[:200]}`", 120)
 
 
+def describe_notes(results):
+    """Yields what a measurement reported about itself, such as a rate that it did not reach."""
+    for result in results:
+        for variant, rounds in result["rounds"].items():
+            for index, entry in enumerate(rounds):
+                for note in entry.get("notes", []):
+                    yield textwrap.fill(f"**{result['title']}.** In round {index + 1}, {variant.title()} {note}", 120)
+
+
 def write(results, directory):
     """Writes benchmark.md and its images into `directory`. `results` maps the name of each case to its result."""
     (directory / "images").mkdir(parents=True, exist_ok=True)
     complete = [result for result in results.values() if "error" not in result]
     with_fsync = [result for result in complete if "fsync" in result["rounds"]]
-    idle = [cores * 100 for result in complete for cores in values(result, "dohle", "idle_cores")] or [0]
+    short = [result for result in complete if not result.get("is_long")]
+    idle = [cores * 100 for result in short for cores in values(result, "dohle", "idle_cores")] or [0]
     idle = f"While Dohle was measured, they used {statistics.median(idle):.0f} % of a core (median)."
     sections = [INTRODUCTION, "## Results", *write_charts(complete, directory), main_table(complete)]
+    sections += describe_notes(complete)
     sections += describe_failures(results)
     sections += [FSYNC_INTRODUCTION, fsync_table(with_fsync)] if with_fsync else []
     sections += ["## Conditions", conditions_table(results), METHOD.format(idle=idle)]
+    sections += [LONG_METHOD] if len(short) < len(complete) else []
     (directory / "benchmark.md").write_text("\n\n".join(sections) + "\n")
