@@ -17,7 +17,7 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 use tracing::info;
 
-use crate::base::ids::TopicId;
+use crate::base::ids::{MirrorId, TopicId};
 use crate::base::ledger::Owner;
 use crate::base::quote::excerpt;
 use crate::broker::Broker;
@@ -69,12 +69,17 @@ async fn expire_group(broker: &Broker, shard: &Arc<Shard<GroupCoordinatorShard>>
     let owner = Owner::CLUSTER;
     let (states, version) = broker.share_groups().summarize_state(id, &owner).await?;
 
-    // A mirror renews the groups that it copies, but it cannot do so while it is paused or its source is unreachable.
+    // A mirror's source may still have the group (`coordinator/group/offsets/retention.rs`).
     let image = broker.image();
-    if states.iter().any(|((topic, _), _)| image.mirrors().unpromoted(TopicId(*topic)).is_some()) {
+    let links = states.iter().filter_map(|((topic, _), _)| image.mirrors().unpromoted(TopicId(*topic)));
+    let mut mirrors: Vec<MirrorId> = links.map(|link| link.mirror).collect();
+    mirrors.dedup();
+    if !mirrors.is_empty() {
         let group = id.clone();
-        let renewed = shard.submit(move |groups, env| groups.require_empty_share_group(env, &group, true));
-        return renewed.await.ok().map(|_| false);
+        let is_kept = shard.submit(move |groups, env| groups.keep_mirrored_share_group(env, &group, &mirrors));
+        if is_kept.await.ok()? {
+            return Some(false);
+        }
     }
     let group = id.clone();
     let is_expired = shard.submit(move |groups, env| groups.confirm_share_group_expiry(env, &group)).await.ok()?;

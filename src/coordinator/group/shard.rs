@@ -7,7 +7,7 @@ use super::consumer::{Change, ConsumerGroup};
 use super::diagnosis::Diagnosis;
 use super::env::Env;
 use super::kind::{Group, GroupKind};
-use super::offsets::{DeletedTopics, GroupFilters, PendingTransaction, TopicPartition, is_qualified};
+use super::offsets::{CompleteReadings, DeletedTopics, GroupFilters, PendingTransaction, TopicPartition, is_qualified};
 use super::records::{self, OffsetCommitKey, OffsetsRecord, RETRY_BACKOFF_MS};
 use super::streams;
 use crate::base::ids::{MirrorId, Offset, ProducerId, Uuid};
@@ -46,6 +46,7 @@ pub struct GroupCoordinatorShard {
     /// For each mirror, the id that its next request must have (`offsets/copy.rs`).
     pub(super) mirror_tickets: BTreeMap<MirrorId, Uuid>,
     pub(super) group_filters: GroupFilters,
+    pub(super) complete_readings: CompleteReadings,
     /// The running check for expired offsets.
     pub(super) expiry: Sweep<Text, TopicPartition>,
     /// The pass that notifies each group that the topics have changed.

@@ -114,6 +114,11 @@ impl ShareGroup {
         self.members.is_empty() && is_old
     }
 
+    /// Returns the timestamp at which the group's retention period last began.
+    pub fn last_used_ms(&self) -> i64 {
+        self.metadata.last_used_ms
+    }
+
     /// Returns the time since the group's retention period last began.
     fn unused_ms(&self, env: &Env<'_>) -> i64 {
         env.wall.0.saturating_sub(self.metadata.last_used_ms)

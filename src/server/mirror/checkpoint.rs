@@ -87,6 +87,10 @@ const PROMOTION_QUIET_TIME: Duration = Duration::from_secs(2);
 /// How long the controller may take to set or clear a mirror's mark. The next round tries again.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The shortest time between two announcements of a complete reading. With the shortest retention period, a reading
+/// counts as recent for 15 seconds (`coordinator/group/offsets/retention.rs`).
+const ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(5);
+
 /// The most skipped groups that a status names.
 const MAX_LISTED_GROUPS: usize = 100;
 
@@ -105,6 +109,8 @@ pub(super) struct Checkpoints {
     status: CheckpointStatus,
     /// The last search for hidden topics that succeeded.
     search: Option<Search>,
+    /// When the group coordinators were last notified of a complete reading.
+    announced_at: Option<Instant>,
 }
 
 /// A search for hidden topics.
@@ -193,9 +199,15 @@ impl Checkpoints {
         }
         let round = Round { broker, source, mirror, epoch };
         let result = Box::pin(self.run_round(round)).await;
-        if result.inspect_err(|error| self.record_failure(source, error))?.is_none() {
+        let Some(applied) = result.inspect_err(|error| self.record_failure(source, error))? else {
             // The status keeps the reason why no checkpoint was applied, and the next round tries again.
             let _ = Box::pin(self.hold_groups(round)).await;
+            return Ok(());
+        };
+        let is_due = self.announced_at.is_none_or(|at| at.elapsed() >= ANNOUNCEMENT_INTERVAL);
+        if is_due && rules::is_complete_reading(&applied.checkpoint, &applied.outcomes) {
+            self.announced_at = Some(Instant::now());
+            Box::pin(delivery::announce_reading(broker, mirror.id, epoch, applied.checkpoint.began_at)).await;
         }
         Ok(())
     }

@@ -14,6 +14,7 @@
 use std::collections::BTreeSet;
 
 use super::origin::{OffsetOrigin, find_mirror};
+use super::retention::needs_renewal;
 use crate::base::ids::{LeaderEpoch, MirrorId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::config::internal_topics::CONSUMER_OFFSETS;
 use crate::coordinator::group::env::Env;
@@ -102,7 +103,7 @@ impl CopyOutcome {
 }
 
 impl GroupCoordinatorShard {
-    /// Stores those of a mirror's offsets that have changed.
+    /// Stores those of a mirror's offsets that have changed or need a renewal.
     pub(crate) fn copy_offsets(&mut self, env: &mut Env<'_>, request: &CopyRequest) -> Reply<CopyResponse> {
         let image = env.image;
         if !self.is_current(image, request) {
@@ -253,14 +254,17 @@ fn plan_changes(env: &Env<'_>, group: Option<&Group>, copy: &GroupCopy, last_com
                 let kept = OffsetCopy { offset: Offset(*offset), metadata: metadata.clone(), ..*wanted };
                 OffsetCommitValue { origin: OffsetOrigin::Held as i8, ..build_value(env, &kept) }
             }
-            Some(_) if !is_reached => continue,
+            Some(current) if !is_reached => OffsetCommitValue { commit_timestamp: env.wall.0, ..current.value.clone() },
             _ => build_value(env, wanted),
         };
         let is_unchanged = current.is_some_and(|current| {
             let old = &current.value;
             old.offset == value.offset && old.origin == value.origin && old.metadata == value.metadata
         });
-        if !is_unchanged || pending.is_some() {
+
+        // The timestamp shows that the source still has the offset (`retention.rs`).
+        let is_old = current.is_some_and(|current| needs_renewal(env, current.value.commit_timestamp));
+        if !is_unchanged || is_old || pending.is_some() {
             let key = OffsetCommitKey { group: copy.id.clone(), topic: key, partition };
             changes.records.push(OffsetsRecord::OffsetCommit(key, Some(value)));
         }

@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::keys::{TopicState, id_or_zero, is_purged, visible_name};
-use super::origin::{OffsetOrigin, is_mirrored};
+use super::origin::{OffsetOrigin, find_mirror};
+use super::retention::CopyAction;
 use super::{CommittedOffset, GroupOffsets, TopicPartition, TopicsInUse, offset_bytes};
 use crate::base::clock::WallMillis;
-use crate::base::ids::PartitionIndex;
+use crate::base::ids::{PartitionIndex, TopicId};
 use crate::base::time::Millis;
 use crate::coordinator::group::env::Env;
 use crate::coordinator::group::kind::{Group, GroupKind};
@@ -270,6 +271,8 @@ impl GroupCoordinatorShard {
         first: Option<&TopicPartition>,
         budget: &mut Budget,
     ) -> Result<Option<TopicPartition>, AppendError> {
+        let holders = self.find_holders(env.image, id);
+
         // The broker expires share groups, because another coordinator must delete their state first.
         let Some(group) = self.by_id.get(id).filter(|it| !matches!(it.kind, GroupKind::Share(_))) else {
             return Ok(None);
@@ -284,10 +287,16 @@ impl GroupCoordinatorShard {
                 && !matches!(TopicState::of(image, offset), TopicState::Restorable(_))
         };
 
-        // A mirrored offset is renewed instead, so that it has half of its retention period left at a promotion.
-        let is_due = |key: &Text, offset: &CommittedOffset| match is_mirrored(image, &offset.value) {
-            true => now.0.saturating_sub(offset.value.commit_timestamp) >= retention_ms / 2,
-            false => has_expired(key, offset),
+        // An offset of a group that its mirror no longer selects is an ordinary one.
+        let choose_action = |offset: &CommittedOffset| {
+            let mirror = find_mirror(image, TopicId(offset.value.topic_id))?;
+            let is_mirrored = offset.is_from_mirror() && holders.0.contains(&mirror);
+            is_mirrored.then(|| self.complete_readings.choose_action(env, mirror, offset.value.commit_timestamp))
+        };
+        let is_due = |key: &Text, offset: &CommittedOffset| match choose_action(offset) {
+            Some(CopyAction::Renew) => true,
+            Some(CopyAction::Keep) => false,
+            Some(CopyAction::Expire) | None => has_expired(key, offset),
         };
         let mut page = group.offsets.find_obsolete(first, budget, is_due);
         if !page.items.is_empty() {
@@ -309,8 +318,10 @@ impl GroupCoordinatorShard {
         }
         let mut renewals = Vec::new();
         page.items.retain(|(topic, partition)| {
-            let mirrored = group.offsets.get(topic, *partition).filter(|offset| is_mirrored(image, &offset.value));
-            let Some(offset) = mirrored else { return true };
+            let Some(offset) = group.offsets.get(topic, *partition) else { return true };
+            if choose_action(offset) != Some(CopyAction::Renew) {
+                return true;
+            }
             let key = OffsetCommitKey { group: id.clone(), topic: topic.clone(), partition: *partition };
             let value = OffsetCommitValue { commit_timestamp: now.0, ..offset.value.clone() };
             renewals.push(OffsetsRecord::OffsetCommit(key, Some(value)));

@@ -16,6 +16,7 @@ mod keys;
 mod origin;
 mod permission;
 mod restore;
+mod retention;
 mod transaction;
 
 use std::collections::btree_map::Entry;
@@ -34,6 +35,7 @@ pub(super) use deleted_topics::DeletedTopics;
 pub(super) use origin::GroupFilters;
 use origin::OffsetOrigin;
 pub(super) use permission::{CommitPermission, MEMBER_EPOCH_VERSION};
+pub(super) use retention::CompleteReadings;
 
 /// The estimated fixed memory cost of one offset, excluding its strings. It may be the only one of its topic, and then
 /// has an entry in `KeyNames` to itself.

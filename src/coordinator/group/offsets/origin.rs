@@ -36,11 +36,6 @@ impl OffsetOrigin {
     }
 }
 
-/// Returns whether a mirror has written an offset, and still copies its topic. Such an offset does not expire.
-pub(super) fn is_mirrored(image: &Image, value: &OffsetCommitValue) -> bool {
-    OffsetOrigin::of(value) != OffsetOrigin::Client && find_mirror(image, TopicId(value.topic_id)).is_some()
-}
-
 /// Returns the mirror that is copying a topic.
 pub(super) fn find_mirror(image: &Image, topic: TopicId) -> Option<MirrorId> {
     image.mirrors().topic(topic).filter(|link| link.phase == MirrorPhase::Copying).map(|link| link.mirror)

@@ -6,11 +6,11 @@ use super::harness::*;
 use crate::base::ids::{LeaderEpoch, MetadataIndex, MirrorId, Offset, PartitionIndex, ProducerId, Uuid};
 use crate::coordinator::AppendError;
 use crate::coordinator::group::{ClientInfo, CopyOutcome, CopyRequest, CopyResponse, GroupCopy, OffsetCopy, Ticket};
-use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::offset_fetch::OffsetFetchRequestGroup;
 use crate::kafka_wire::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::MetadataRecord;
-use crate::metadata::mirrors::{Mirror, MirrorPhase, MirrorRecord};
+use crate::metadata::mirrors::{LocalLoss, Mirror, MirrorPhase, MirrorRecord};
 
 const MIRROR: MirrorId = MirrorId(Uuid([3; 16]));
 const DAY: u64 = 24 * 60 * 60 * 1000;
@@ -242,6 +242,86 @@ fn a_copied_offset_expires_only_long_after_the_promotion() {
     assert_eq!(shard.committed(), 10);
     shard.advance(5 * DAY);
     assert_eq!(shard.committed(), -1);
+}
+
+/// Lets `days` pass, with a complete reading before each check for expired offsets. The source has `offset`, if any.
+fn read_for(shard: &mut TestShard, days: u64, offset: Option<i64>) {
+    let interval_ms = DAY / 4;
+    shard.settings.offsets_retention_check_ms = interval_ms;
+    for _ in 0..days * 4 {
+        shard.advance(interval_ms - 1);
+        if let Some(offset) = offset {
+            copy(shard, offset);
+        }
+        shard.with(|groups, env| groups.note_complete_reading(env, MIRROR, env.wall));
+        shard.advance(1);
+    }
+}
+
+/// Creates a coordinator that has copied the offset 10, and whose checks are in step with `read_for`.
+fn shard_with_copy() -> TestShard {
+    let mut shard = mirrored_shard();
+    shard.settings.offsets_retention_check_ms = DAY / 4;
+    shard.fail_over();
+    copy(&mut shard, 10);
+    shard
+}
+
+#[test]
+fn a_copied_offset_expires_a_whole_period_after_the_source_last_had_it() {
+    let mut shard = shard_with_copy();
+    read_for(&mut shard, 14, Some(10));
+    assert_eq!(shard.committed(), 10);
+    read_for(&mut shard, 7, None);
+    assert_eq!(shard.committed(), 10);
+    read_for(&mut shard, 4, None);
+    assert_eq!(shard.committed(), -1);
+}
+
+#[test]
+fn a_copied_offset_does_not_expire_without_a_recent_reading_of_an_unmarked_mirror() {
+    let mut shard = shard_with_copy();
+    read_for(&mut shard, 10, None);
+    shard.advance(20 * DAY);
+    assert_eq!(shard.committed(), 10, "the source is lost");
+
+    read_for(&mut shard, 6, None);
+    shard.fail_over();
+    shard.advance(20 * DAY);
+    assert_eq!(shard.committed(), 10, "the coordinator has moved");
+
+    apply(&mut shard, MirrorRecord::LossChanged { mirror: MIRROR, loss: Some(LocalLoss::default()) });
+    read_for(&mut shard, 20, None);
+    assert_eq!(shard.committed(), 10, "the mirror is marked");
+}
+
+#[test]
+fn the_offset_of_an_excluded_group_expires_like_any_other() {
+    let mut shard = shard_with_copy();
+    exclude_group(&mut shard);
+    shard.advance(6 * DAY);
+    assert_eq!(shard.committed(), 10);
+    shard.advance(2 * DAY);
+    assert_eq!(shard.committed(), -1);
+}
+
+#[test]
+fn a_copied_share_group_is_kept_until_the_source_has_lacked_it_for_a_whole_period() {
+    let id = Text::from("g");
+    let is_kept = |shard: &mut TestShard| {
+        shard.with(|groups, env| groups.keep_mirrored_share_group(env, &id, &[MIRROR])).response
+    };
+    let mut shard = mirrored_shard();
+    let mut request = prepare(&mut shard, 10);
+    request.groups[0].is_share_group = true;
+    send(&mut shard, &request);
+
+    shard.advance(20 * DAY);
+    assert!(is_kept(&mut shard), "the source is lost");
+    read_for(&mut shard, 10, None);
+    assert!(is_kept(&mut shard), "the source may have had the group less than a period ago");
+    read_for(&mut shard, 1, None);
+    assert!(!is_kept(&mut shard), "the source lacks the group");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Every checkpoint sends all offsets, and the coordinators write those that differ. A mirror's coordinator therefore
 //! needs no memory of what is stored. `coordinator/group/offsets/copy.rs` explains the tickets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -12,10 +12,12 @@ use tonic::transport::Channel;
 
 use super::messages::{decode_response, encode_request};
 use super::rules::Outcomes;
+use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MirrorId, NodeId, PartitionIndex};
 use crate::broker::{Broker, CONSUMER_OFFSETS};
 use crate::coordinator::group::{CopyOutcome, CopyRequest, GroupCopy, Ticket};
 use crate::coordinator::partition_for;
+use crate::grpc::peer::CopyOffsetsRequest;
 use crate::grpc::peer::mirror_peer_client::MirrorPeerClient;
 use crate::kafka_wire::Text;
 use crate::metadata::Image;
@@ -23,6 +25,9 @@ use crate::server::mirror::peers::{call_peer, cluster_id_bytes};
 
 /// How long a broker may take to commit the offsets of all its groups.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long a broker may take to note a complete reading. The next checkpoint waits for that.
+const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The size of one request, which a coordinator handles without releasing its lock. A group needs its own append, and
 /// each record repeats the id of its group.
@@ -122,6 +127,22 @@ impl Delivery<'_> {
         }
         self.outcomes = Some(delivered);
     }
+}
+
+/// Notifies all group coordinators, including those that got no offsets, that a complete reading has been stored.
+pub(super) async fn announce_reading(broker: &Broker, mirror: MirrorId, epoch: LeaderEpoch, began_at: WallMillis) {
+    let image = broker.image();
+    let Some(topic) = image.topics().named(CONSUMER_OFFSETS.name) else { return };
+    let leaders: BTreeSet<NodeId> = topic.partitions().filter_map(|(_, partition)| partition.state.leader).collect();
+    let request = CopyRequest { mirror, epoch, ticket: Ticket::default(), groups: Vec::new() };
+    let mut calls = Vec::new();
+    for leader in leaders {
+        let empty = encode_request(cluster_id_bytes(&image), &request);
+        let message = CopyOffsetsRequest { complete_reading_ms: began_at.0, ..empty };
+        let send = |mut client: MirrorPeerClient<Channel>| async move { client.copy_offsets(message).await };
+        calls.push(Box::pin(call_peer(broker.world(), &image, leader, ANNOUNCEMENT_TIMEOUT, send)));
+    }
+    join_all(calls).await; // a failed call only delays the expiry of offsets
 }
 
 /// Divides groups into the batches of single requests. A large group has a part in several of them.

@@ -26,6 +26,7 @@ pub(super) fn encode_request(cluster_id: Bytes, request: &CopyRequest) -> CopyOf
         ticket: encode_id(request.ticket.id),
         last_commit: request.ticket.last_commit.0,
         groups: request.groups.iter().map(encode_group).collect(),
+        complete_reading_ms: 0,
     }
 }
 

@@ -337,6 +337,12 @@ pub(super) fn needs_mark(groups: &SourceGroups, outcomes: &Outcomes) -> bool {
     is_read_in_part || outcomes.values().any(|outcome| *outcome == CopyOutcome::NoRoom)
 }
 
+/// Returns whether the source lacks every copied offset that a checkpoint, applied with `outcomes`, has not renewed.
+pub(super) fn is_complete_reading(checkpoint: &Checkpoint, outcomes: &Outcomes) -> bool {
+    let has_skipped_offset = outcomes.values().any(|outcome| *outcome == CopyOutcome::JustCommitted);
+    checkpoint.loss_index.is_none() && !needs_mark(&checkpoint.groups, outcomes) && !has_skipped_offset
+}
+
 /// Returns what the operator must know about a group's outcome, if anything.
 pub(super) fn describe_outcome(outcome: CopyOutcome) -> Option<&'static str> {
     Some(match outcome {

@@ -9,9 +9,11 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 
 use super::messages::{decode_request, encode_response};
+use crate::base::clock::WallMillis;
 use crate::base::ids::LeaderEpoch;
 use crate::base::ledger::Owner;
 use crate::broker::Broker;
+use crate::coordinator::Reply;
 use crate::coordinator::group::{CopyOutcome, CopyResponse, GroupCoordinatorShard, GroupCopy, OffsetCopy};
 use crate::coordinator::share::{PartitionKey, StartPosition, StateVersion, StoredState};
 use crate::grpc::peer::{CopyOffsetsReply, CopyOffsetsRequest};
@@ -27,7 +29,19 @@ pub(crate) async fn store_offsets(broker: &Broker, request: CopyOffsetsRequest) 
 
 /// Returns `None` if the request is malformed, or a coordinator or the controller is unavailable.
 async fn store(broker: &Broker, request: CopyOffsetsRequest) -> Option<CopyResponse> {
+    let began_at = WallMillis(request.complete_reading_ms);
     let request = decode_request(request)?;
+    if began_at.0 != 0 {
+        let mirror = request.mirror;
+        for shard in broker.coordinators().led_shards::<GroupCoordinatorShard>() {
+            let recorded = shard.submit(move |groups, env| {
+                groups.note_complete_reading(env, mirror, began_at);
+                Reply::now(())
+            });
+            let _ = recorded.await; // a coordinator that misses the reading only keeps its offsets for longer
+        }
+        return Some(CopyResponse::default());
+    }
     let shard = broker.coordinators().shard::<GroupCoordinatorShard>(&request.groups.first()?.id).ok()?;
 
     let mut share_groups: Vec<(usize, GroupCopy)> = Vec::new();

@@ -412,6 +412,19 @@ fn a_group_without_room_sets_a_mark_and_a_trial_does_not() {
 }
 
 #[test]
+fn only_a_complete_reading_lets_offsets_expire() {
+    let cases: &[Case] = &[
+        ("all groups are stored", |_| {}, None),
+        ("hidden groups", |it| it.checkpoint.groups.hidden = Some("no"), Some("incomplete")),
+        ("a denial", |it| it.checkpoint.groups.unreadable.extend([(Text::from("x"), "no")]), Some("incomplete")),
+        ("a mark", |it| it.checkpoint.loss_index = Some(MetadataIndex(7)), Some("incomplete")),
+        ("no room", |it| it.set_outcome(CopyOutcome::NoRoom), Some("incomplete")),
+        ("a skipped offset", |it| it.set_outcome(CopyOutcome::JustCommitted), Some("incomplete")),
+    ];
+    run_cases(cases, |it| (!rules::is_complete_reading(&it.checkpoint, &it.outcomes)).then(|| "incomplete".to_owned()));
+}
+
+#[test]
 fn a_mark_makes_a_planned_promotion_wait() {
     let mut it = Fixture::new();
     assert_eq!(promotion::find_mark(&it.image, &it.mirror, Some("a group")), None);

@@ -1,0 +1,103 @@
+//! Decides when a copied offset or share group expires.
+//!
+//! Whenever a mirror sends something that the source has, its record is written again if it is older than half of the
+//! retention period. After a *complete reading* of the source's groups has been stored, an older record therefore
+//! stands for something that the source lacks. The source was last seen to have it at most half a period later.
+//!
+//! The time of that reading is only in memory. Without a recent one, the coordinator renews the records itself, so that
+//! none expires while the source is unknown, or as soon as its topic is promoted.
+
+use std::collections::BTreeMap;
+
+use crate::base::clock::WallMillis;
+use crate::base::ids::MirrorId;
+use crate::coordinator::Reply;
+use crate::coordinator::group::env::Env;
+use crate::coordinator::group::kind::GroupKind;
+use crate::coordinator::group::shard::GroupCoordinatorShard;
+use crate::kafka_wire::Text;
+
+/// The age at which a reading stops being recent, unless a quarter of the retention period is shorter.
+const MAX_READING_AGE_MS: i64 = 10 * 60 * 1000;
+
+/// The action to take on a copied record. If several mirrors differ, the greatest value applies.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(super) enum CopyAction {
+    Expire,
+    Keep,
+    Renew,
+}
+
+/// The time at which the last complete reading of each mirror began.
+#[derive(Default)]
+pub(crate) struct CompleteReadings(BTreeMap<MirrorId, WallMillis>);
+
+impl CompleteReadings {
+    /// Chooses the action for a record of `mirror` that has the timestamp `written_ms`.
+    pub(super) fn choose_action(&self, env: &Env<'_>, mirror: MirrorId, written_ms: i64) -> CopyAction {
+        let retention_ms = env.settings.offsets_retention_ms;
+        let half_ms = retention_ms / 2;
+        match self.find_recent(env, mirror) {
+            // The source may have had it for half a period after the record, and a whole period must follow that.
+            Some(read_at) if read_at.0.saturating_sub(written_ms) >= half_ms + retention_ms => CopyAction::Expire,
+            None if needs_renewal(env, written_ms) => CopyAction::Renew,
+            _ => CopyAction::Keep,
+        }
+    }
+
+    fn find_recent(&self, env: &Env<'_>, id: MirrorId) -> Option<WallMillis> {
+        let mirrors = env.image.mirrors();
+        let is_running = mirrors.get(id).is_some_and(|mirror| !mirror.is_paused && !mirror.is_promoted);
+
+        // A mark may stand for lost renewals, or for groups and topics that the reading did not cover.
+        let is_marked = mirrors.local_loss(id).is_some();
+        let read_at = *self.0.get(&id)?;
+        let max_age_ms = MAX_READING_AGE_MS.min(env.settings.offsets_retention_ms / 4);
+        let is_recent = env.wall.0.saturating_sub(read_at.0) <= max_age_ms;
+        (is_running && !is_marked && is_recent).then_some(read_at)
+    }
+}
+
+/// Returns whether a copied record with the timestamp `written_ms` is old enough to be written again.
+pub(super) fn needs_renewal(env: &Env<'_>, written_ms: i64) -> bool {
+    env.wall.0.saturating_sub(written_ms) >= env.settings.offsets_retention_ms / 2
+}
+
+impl GroupCoordinatorShard {
+    /// Notes that every offset of a complete reading has been committed here. That stays true, so it needs no ticket.
+    pub(crate) fn note_complete_reading(&mut self, env: &Env<'_>, mirror: MirrorId, began_at: WallMillis) {
+        let readings = &mut self.complete_readings.0;
+        readings.retain(|id, _| env.image.mirrors().get(*id).is_some());
+
+        // The sender's clock may be ahead of the one that has dated the records.
+        readings.insert(mirror, began_at.min(env.wall));
+    }
+
+    /// Returns whether an unused share group must be kept for one of the `mirrors` in whose topics it has state, and
+    /// renews it if necessary.
+    pub(crate) fn keep_mirrored_share_group(
+        &mut self,
+        env: &mut Env<'_>,
+        id: &Text,
+        mirrors: &[MirrorId],
+    ) -> Reply<bool> {
+        let Some(GroupKind::Share(group)) = self.by_id.get(id).map(|group| &group.kind) else {
+            return Reply::now(false);
+        };
+        let last_used_ms = group.last_used_ms();
+        let image = env.image;
+        let mut action = CopyAction::Expire;
+        for mirror in mirrors {
+            if image.mirrors().get(*mirror).is_none_or(|mirror| self.group_filters.selects(image, mirror, id)) {
+                action = action.max(self.complete_readings.choose_action(env, *mirror, last_used_ms));
+            }
+        }
+        if action != CopyAction::Renew {
+            return Reply::now(action == CopyAction::Keep);
+        }
+
+        // The group is kept even if the renewal fails. The next check tries again.
+        let renewal = self.require_empty_share_group(env, id, true);
+        Reply { response: true, after: renewal.after }
+    }
+}
