@@ -74,12 +74,10 @@ async fn expire_group(broker: &Broker, shard: &Arc<Shard<GroupCoordinatorShard>>
     let links = states.iter().filter_map(|((topic, _), _)| image.mirrors().unpromoted(TopicId(*topic)));
     let mut mirrors: Vec<MirrorId> = links.map(|link| link.mirror).collect();
     mirrors.dedup();
-    if !mirrors.is_empty() {
-        let group = id.clone();
-        let is_kept = shard.submit(move |groups, env| groups.keep_mirrored_share_group(env, &group, &mirrors));
-        if is_kept.await.ok()? {
-            return Some(false);
-        }
+    let group = id.clone();
+    let is_kept = shard.submit(move |groups, env| groups.keep_mirrored_share_group(env, &group, &mirrors));
+    if is_kept.await.ok()? {
+        return Some(false);
     }
     let group = id.clone();
     let is_expired = shard.submit(move |groups, env| groups.confirm_share_group_expiry(env, &group)).await.ok()?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::keys::{TopicState, id_or_zero, is_purged, visible_name};
 use super::origin::{OffsetOrigin, find_mirror};
-use super::retention::CopyAction;
+use super::retention::{CopyAction, max_copy_age_ms};
 use super::{CommittedOffset, GroupOffsets, TopicPartition, TopicsInUse, offset_bytes};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{PartitionIndex, TopicId};
@@ -282,21 +282,22 @@ impl GroupCoordinatorShard {
         let image = env.image;
 
         // A group cannot commit for a deleted topic, so those offsets are kept for as long as the topic is.
-        let has_expired = |_: &Text, offset: &CommittedOffset| {
-            is_expired(group, &offset.value, now, retention_ms)
+        let has_expired = |offset: &CommittedOffset, copy_delay_ms: i64| {
+            is_expired(group, &offset.value, now, retention_ms, copy_delay_ms)
                 && !matches!(TopicState::of(image, offset), TopicState::Restorable(_))
         };
 
-        // An offset of a group that its mirror no longer selects is an ordinary one.
+        // An offset of a group that its mirror no longer selects expires like one of a promoted topic.
         let choose_action = |offset: &CommittedOffset| {
             let mirror = find_mirror(image, TopicId(offset.value.topic_id))?;
             let is_mirrored = offset.is_from_mirror() && holders.0.contains(&mirror);
             is_mirrored.then(|| self.complete_readings.choose_action(env, mirror, offset.value.commit_timestamp))
         };
-        let is_due = |key: &Text, offset: &CommittedOffset| match choose_action(offset) {
+        let is_due = |_: &Text, offset: &CommittedOffset| match choose_action(offset) {
             Some(CopyAction::Renew) => true,
             Some(CopyAction::Keep) => false,
-            Some(CopyAction::Expire) | None => has_expired(key, offset),
+            Some(CopyAction::Expire) => has_expired(offset, 0),
+            None => has_expired(offset, max_copy_age_ms(env)),
         };
         let mut page = group.offsets.find_obsolete(first, budget, is_due);
         if !page.items.is_empty() {
@@ -348,8 +349,15 @@ fn build_topic_response(
     OffsetDeleteResponseTopic { name: name.clone(), partitions }
 }
 
-/// Returns whether an offset has passed its retention period, or the expiry time that an old client set.
-fn is_expired(group: &Group, committed: &OffsetCommitValue, now: WallMillis, retention_ms: i64) -> bool {
+/// Returns whether an offset has passed its retention period, or the expiry time that an old client set. The period
+/// of a copied offset begins no earlier than `copy_delay_ms` after its timestamp.
+fn is_expired(
+    group: &Group,
+    committed: &OffsetCommitValue,
+    now: WallMillis,
+    retention_ms: i64,
+    copy_delay_ms: i64,
+) -> bool {
     let expiry = committed.expire_timestamp.max(committed.tagged_expiry);
     if expiry >= 0 {
         return now.0 >= expiry;
@@ -358,7 +366,7 @@ fn is_expired(group: &Group, committed: &OffsetCommitValue, now: WallMillis, ret
     let mut since = group.retention_start(committed_at);
     if OffsetOrigin::of(committed) != OffsetOrigin::Client {
         // The group may have been empty here for a long time, while it was in use at the source.
-        since = since.map(|since| since.max(committed_at));
+        since = since.map(|since| since.max(WallMillis(committed_at.0.saturating_add(copy_delay_ms))));
     }
     since.is_some_and(|since| now.0.saturating_sub(since.0) >= retention_ms)
 }

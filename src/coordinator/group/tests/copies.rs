@@ -238,7 +238,7 @@ fn a_copied_offset_expires_only_long_after_the_promotion() {
     copy(&mut shard, 10);
     shard.advance(20 * DAY);
     promote(&mut shard);
-    shard.advance(3 * DAY);
+    shard.advance(13 * DAY);
     assert_eq!(shard.committed(), 10);
     shard.advance(5 * DAY);
     assert_eq!(shard.committed(), -1);
@@ -246,16 +246,20 @@ fn a_copied_offset_expires_only_long_after_the_promotion() {
 
 /// Lets `days` pass, with a complete reading before each check for expired offsets. The source has `offset`, if any.
 fn read_for(shard: &mut TestShard, days: u64, offset: Option<i64>) {
+    for _ in 0..days * 4 {
+        read_for_one_check(shard, offset);
+    }
+}
+
+fn read_for_one_check(shard: &mut TestShard, offset: Option<i64>) {
     let interval_ms = DAY / 4;
     shard.settings.offsets_retention_check_ms = interval_ms;
-    for _ in 0..days * 4 {
-        shard.advance(interval_ms - 1);
-        if let Some(offset) = offset {
-            copy(shard, offset);
-        }
-        shard.with(|groups, env| groups.note_complete_reading(env, MIRROR, env.wall));
-        shard.advance(1);
+    shard.advance(interval_ms - 1);
+    if let Some(offset) = offset {
+        copy(shard, offset);
     }
+    shard.with(|groups, env| groups.note_complete_reading(env, MIRROR, env.wall));
+    shard.advance(1);
 }
 
 /// Creates a coordinator that has copied the offset 10, and whose checks are in step with `read_for`.
@@ -296,10 +300,34 @@ fn a_copied_offset_does_not_expire_without_a_recent_reading_of_an_unmarked_mirro
 }
 
 #[test]
-fn the_offset_of_an_excluded_group_expires_like_any_other() {
+fn an_offset_that_the_source_lacks_survives_a_whole_period_after_the_promotion() {
+    let mut shard = shard_with_copy();
+    read_for(&mut shard, 10, None);
+    promote(&mut shard);
+    shard.fail_over();
+    shard.advance(7 * DAY);
+    assert_eq!(shard.committed(), 10);
+    shard.advance(DAY);
+    assert_eq!(shard.committed(), -1);
+}
+
+#[test]
+fn a_reading_that_another_coordinator_has_stored_lets_nothing_expire() {
+    let mut shard = shard_with_copy();
+    read_for(&mut shard, 3, Some(10));
+
+    // The successor has a shorter retention period, and gets only the announcement of the last reading.
+    shard.settings.offsets_retention_ms = DAY as i64;
+    shard.fail_over();
+    read_for_one_check(&mut shard, None);
+    assert_eq!(shard.committed(), 10);
+}
+
+#[test]
+fn the_offset_of_an_excluded_group_expires_like_one_of_a_promoted_topic() {
     let mut shard = shard_with_copy();
     exclude_group(&mut shard);
-    shard.advance(6 * DAY);
+    shard.advance(17 * DAY);
     assert_eq!(shard.committed(), 10);
     shard.advance(2 * DAY);
     assert_eq!(shard.committed(), -1);
@@ -322,6 +350,13 @@ fn a_copied_share_group_is_kept_until_the_source_has_lacked_it_for_a_whole_perio
     assert!(is_kept(&mut shard), "the source may have had the group less than a period ago");
     read_for(&mut shard, 1, None);
     assert!(!is_kept(&mut shard), "the source lacks the group");
+
+    let is_kept_after_promotion =
+        |shard: &mut TestShard| shard.with(|groups, env| groups.keep_mirrored_share_group(env, &id, &[])).response;
+    shard.advance(6 * DAY);
+    assert!(is_kept_after_promotion(&mut shard), "the promotion may have been less than a period ago");
+    shard.advance(DAY);
+    assert!(!is_kept_after_promotion(&mut shard));
 }
 
 #[test]
