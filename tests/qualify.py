@@ -18,6 +18,10 @@ STEP = """#!/usr/bin/env bash
 echo "${0##*/} $*" >>"$CONTROL/calls"
 [[ $(<source) = committed* && ! -e litter && -z $DOHLE ]] || exit 1
 echo changed | tee source >litter
+if [ "$1" = --out ]; then
+    mkdir -p "$2"
+    echo '{"rounds": {"kafka": [{"notes": ["was not measured."]}]}}' >"$2/$3.json"
+fi
 [ "$1" = soak ] || exit 0
 [ ! -e "$CONTROL/fail" ] || exit 1
 if [ -e "$CONTROL/hang" ]; then
@@ -123,7 +127,7 @@ def check_stop_and_resume(project, commit):
     (project.checkout / "untracked").unlink()
 
     # The time is up after the first step, and the next run does not repeat that one.
-    assert "not qualified: 1 of 15" in project.qualify(1, "--minutes", "0")
+    assert "not qualified: 1 of 9" in project.qualify(1, "--minutes", "0")
     assert project.take_calls() == ["run "]
     check_interruption(project, commit)
     kubernetes, soak = project.take_calls()
@@ -131,11 +135,11 @@ def check_stop_and_resume(project, commit):
 
     # The interrupted step is repeated with the same seed, and its failure does not stop the others.
     (project.control / "fail").touch()
-    assert "not qualified: 14 of 15" in project.qualify(1)
+    assert "not qualified: 8 of 9" in project.qualify(1)
     calls = project.take_calls()
-    assert calls[0] == soak and len(calls) == 13, calls
+    assert calls[0] == soak and len(calls) == 7, calls
     first_seeds = [int(call.split()[4]) for call in calls if call.startswith("cargo sim --mixed")]
-    assert [seed - first_seeds[0] for seed in first_seeds] == list(range(0, 1000, 100))
+    assert [seed - first_seeds[0] for seed in first_seeds] == list(range(0, 1000, 250))
     (project.control / "fail").unlink()
 
 
@@ -144,7 +148,7 @@ def check_reuse(project, first):
     assert "nightly-soak has not passed" in project.qualify(2, "--reuse", first, "run", "nightly-soak")
     assert "no step named typo" in project.qualify(2, "--reuse", first, "typo")
     report = project.qualify(1, "--reuse", first, "mixed-*", "fuzz-*", "benchmark-small", "nightly-kubernetes")
-    assert find_row(report, "mixed-10") == (first, "passed", "1")
+    assert find_row(report, "mixed-04") == (first, "passed", "1")
     assert find_row(report, "run") == ("-", "not run", "0")
 
     # A step that passes at its second attempt still shows its failure.
@@ -153,7 +157,8 @@ def check_reuse(project, first):
     (project.control / "fail").unlink()
     report = project.qualify(0)
     assert find_row(report, "nightly-soak") == (second, "passed", "2 (1 failed)")
-    assert "is qualified: 15 of 15 steps have passed, 13 of them on an earlier commit" in report
+    assert "is qualified: 9 of 9 steps have passed, 7 of them on an earlier commit" in report
+    assert "- benchmark-small: Kafka was not measured." in report and "measurements fell short" in report
     assert [call.split()[0] for call in project.take_calls()] == ["run", "nightly", "nightly"]
 
     # An earlier pass cannot hide a failure, and a step that is reused again keeps the commit on which it ran.
@@ -169,6 +174,7 @@ def check_real_steps():
     list_steps = runpy.run_path(str(REPOSITORY / ".ci/qualify"))["list_steps"]
     names = {step.name for step in list_steps(REPOSITORY, 1, "out")}
     expected = {"nightly-mutants", "nightly-kubernetes", "nightly-package", "fuzz-acls", "benchmark-failover"}
+    expected |= {"nightly-soak", "benchmark-sustained", "benchmark-sustained-catch-up", "benchmark-active-partitions"}
     assert expected <= names, names
 
 
