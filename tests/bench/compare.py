@@ -5,14 +5,14 @@ The result of each case is saved as OUT/CASE.json, and OUT/benchmark.md shows ev
 again therefore replaces only its rows. `--docs docs` publishes the page. The exit status is 1 if a case failed.
 """
 
-import argparse, contextlib, dataclasses, functools, hashlib, json, os, platform, random, re, resource, shutil, signal
+import argparse, contextlib, dataclasses, functools, hashlib, json, os, platform, random, re, resource, shutil
 import statistics, subprocess, sys, tempfile, threading, time, traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import report, sustained
 from harness import KAFKA, Client, Cluster, alternate, batch, cpu_seconds, create_certificate, encode, frame, prefault
-from harness import wait_until
+from harness import exit_on_signals, wait_until
 
 HERE = Path(__file__).resolve().parent
 REPOSITORY, TOOLS = HERE.parent.parent, KAFKA.with_name("kafka-tools.sh")
@@ -361,7 +361,8 @@ def run_round(case, variant, result):
         else:
             values = case.measure(clusters[variant] if case.nodes else variant)
     except Exception as error:
-        if "repeated" in result:
+        # A long case would repeat the round on a new cluster, which would hide a crash or a hang of Dohle.
+        if "repeated" in result or (result.get("is_long") and variant == "dohle"):
             raise
         traceback.print_exc()
         result["repeated"] = f"{variant}: {error}"
@@ -496,17 +497,11 @@ def parse_arguments():
     return arguments
 
 
-def exit_on_signal(number, _):
-    signal.signal(number, signal.SIG_IGN)  # `timeout` sends its signal twice, which would interrupt the cleanup
-    sys.exit(128 + number)
-
-
 if __name__ == "__main__":
     args, failed = parse_arguments(), []
     if not args.render:
         args.out.mkdir(parents=True, exist_ok=True)
-        for ending in (signal.SIGTERM, signal.SIGHUP):
-            signal.signal(ending, exit_on_signal)
+        exit_on_signals()
         resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
         with contextlib.ExitStack() as cleanup:
             work = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))

@@ -1,7 +1,7 @@
 """The parts that the benchmark scripts share: local clusters, a minimal Kafka client, and measurement helpers."""
 
 import contextlib, ctypes, fcntl, functools, itertools, json, mmap, os, shutil, socket, ssl, statistics, struct
-import subprocess, tempfile, time
+import signal, subprocess, sys, tempfile, time
 from pathlib import Path
 
 KAFKA = Path(__file__).resolve().parent.parent / "clients/kafka-server.sh"
@@ -184,6 +184,26 @@ def wait_until(condition, seconds=300, interval=0.1):
                 return
         time.sleep(interval)
     raise TimeoutError(f"{condition.__qualname__} did not become true within {seconds} s")
+
+
+def exit_on_signals():
+    """Turns SIGTERM and SIGHUP into an exception, so that `with` blocks still remove their nodes and files."""
+
+    def handle(number, _):
+        signal.signal(number, signal.SIG_IGN)  # `timeout` sends its signal twice, which would interrupt the cleanup
+        sys.exit(128 + number)
+
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(number) != signal.SIG_IGN:  # `nohup` must keep its effect
+            signal.signal(number, handle)
+
+
+def stat_files(directory):
+    """Yields the status of each file below a directory that is changing."""
+    for parent, _, names in os.walk(directory):
+        for name in names:
+            with contextlib.suppress(FileNotFoundError):
+                yield os.stat(f"{parent}/{name}")
 
 
 def create_certificate(directory):

@@ -114,7 +114,8 @@ other system runs meanwhile.
 - **With active partitions**, each node is killed once, and a round shows the slowest of the three times. New leaders
   accept writes when each partition that the node led has acknowledged a record with `acks=all`. The client writes to
   one topic of 1,000 partitions after the other, which also takes time without a kill. Before the restart, every
-  partition gets a record that the node lacks."""
+  partition gets a record that the node lacks. Here too, the times until there are new leaders include each server's
+  default `broker.session.timeout.ms`."""
 
 
 def number(value):

@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from cgroup import MemoryCgroup
-from harness import Client, batch, cpu_seconds, encode, frame, wait_until
+from harness import Client, batch, cpu_seconds, encode, frame, stat_files, wait_until
 
 NODES = range(3)
 DISK_SHARE = 0.7
@@ -125,12 +125,7 @@ class ShrinkCounter:
 
 
 def used_space(directory):
-    total = 0
-    for parent, _, names in os.walk(directory):
-        for name in names:
-            with contextlib.suppress(FileNotFoundError):
-                total += os.stat(f"{parent}/{name}").st_blocks * 512
-    return total
+    return sum(status.st_blocks * 512 for status in stat_files(directory))
 
 
 def bytes_read_from_disk(pids):

@@ -12,13 +12,13 @@ import doctest
 import os
 import random
 import shutil
-import signal
 import sys
 import tempfile
 import time
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "bench"))
+from harness import exit_on_signals
 from soak import levelling
 from soak.churn import Churn, create_topic
 from soak.clusters import NODES, RESTARTED_NODE, SOURCE_SETTINGS, SoakCluster
@@ -137,7 +137,7 @@ def main():
     # A node refuses DOHLE_ variables that are not settings.
     for name in [name for name in os.environ if name.startswith("DOHLE_")]:
         del os.environ[name]
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))  # so that the nodes are killed too
+    exit_on_signals()
     args.output.mkdir(parents=True, exist_ok=True)
     (args.output / "summary.txt").unlink(missing_ok=True)
     print(f"The samples, the summary and the nodes' logs go to {args.output}")

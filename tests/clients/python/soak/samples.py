@@ -8,6 +8,8 @@ import os
 import re
 from pathlib import Path
 
+from harness import stat_files
+
 from .clusters import MIB
 from .levelling import MIN_SECONDS, Tolerance, quarter_medians
 
@@ -15,7 +17,6 @@ from .levelling import MIN_SECONDS, Tolerance, quarter_medians
 # A count that leaks from the start more than doubles between the second and the fourth quarter.
 TOLERANCES = {
     "private memory": Tolerance(4 * MIB, 0.03),
-    "allocated memory": Tolerance(4 * MIB, 0.03),
     "descriptors": Tolerance(20, 0.15),
     "threads": Tolerance(5, 0.15),
     "files": Tolerance(50, 0.15),
@@ -31,12 +32,10 @@ TOLERANCES = {
 
 # Only the registry grows by design: it never reuses a schema's id, and so keeps a record for each deleted schema. These
 # are the bytes that each schema may add for ever. The store holds the record once in each of several backups.
-BYTES_PER_SCHEMA = {"private memory": 256, "allocated memory": 256, "log bytes": 512, "object bytes": 2048}
+BYTES_PER_SCHEMA = {"private memory": 256, "log bytes": 512, "object bytes": 2048}
 
-# Each series is the sum of the metrics that match. A node that has no such metric has no such series.
-METRICS = {
-    "allocated memory": r"\w+_allocated_bytes",
-    "metadata bytes": "dohle_metadata_bytes",
+# These are added up over a cluster, because restarts move the coordinators between its nodes.
+CLUSTER_METRICS = {
     "groups": "kafka_server_group_coordinator_metrics_group_count",
     "transactional ids": "dohle_transactions",
 }
@@ -53,17 +52,13 @@ MIN_QUARTER_SECONDS = 90
 
 def measure_files(directory):
     """Returns the number and the total size of the files in a directory that is changing."""
-    sizes = []
-    for parent, _, names in os.walk(directory):
-        for name in names:
-            with contextlib.suppress(FileNotFoundError):
-                sizes.append(os.stat(os.path.join(parent, name)).st_size)
+    sizes = [status.st_size for status in stat_files(directory)]
     return len(sizes), sum(sizes)
 
 
-def sum_metric(metrics, pattern):
-    values = re.findall(rf"^{pattern}(?:{{.*}})? (\S+)$", metrics, re.MULTILINE)
-    return sum(map(float, values)) if values else None
+def sum_metric(metrics, name):
+    values = re.findall(rf"^{name}(?:{{.*}})? (\S+)$", metrics, re.MULTILINE)
+    return sum(map(float, values))
 
 
 def measure_node(cluster, node, pid, metrics):
@@ -78,7 +73,8 @@ def measure_node(cluster, node, pid, metrics):
         "log bytes": log_bytes,
         "other disk bytes": disk_bytes - log_bytes,
         "metric series": sum(not line.startswith("#") for line in metrics.splitlines()),
-    } | {name: sum_metric(metrics, pattern) for name, pattern in METRICS.items()}
+        "metadata bytes": sum_metric(metrics, "dohle_metadata_bytes"),
+    }
 
 
 def show(name, value):
@@ -102,25 +98,27 @@ class Samples:
 
     def add(self, owner, values):
         for name, value in values.items():
-            if value is not None:
-                self.series[owner, name].append((self.run.elapsed, value))
-                self.writer.writerow([f"{self.run.elapsed:.1f}", owner, name, int(value)])
+            self.series[owner, name].append((self.run.elapsed, value))
+            self.writer.writerow([f"{self.run.elapsed:.1f}", owner, name, int(value)])
 
     def take(self):
         for cluster in (self.run.source, self.run.standby):
+            all_metrics = ""
             for node, process in sorted(cluster.processes.items()):
                 # A node that is restarting has no sample.
                 with contextlib.suppress(OSError, KeyError, http.client.HTTPException):
                     metrics = cluster.get(node, "/metrics")
+                    all_metrics += metrics
                     self.add(cluster.node_name(node), measure_node(cluster, node, process.pid, metrics))
                     if cluster is self.run.source and node == 0:
                         self.count_tiering(metrics)
+            self.add(cluster.name, {name: sum_metric(all_metrics, metric) for name, metric in CLUSTER_METRICS.items()})
         objects, object_bytes = measure_files(self.store)
         self.add("store", {"objects": objects, "object bytes": object_bytes})
 
     def count_tiering(self, metrics):
         for name, metric in PROGRESS_METRICS.items():
-            self.run.count(name, int(sum_metric(metrics, metric) or 0) - self.run.progress[name].total())
+            self.run.count(name, int(sum_metric(metrics, metric)) - self.run.progress[name].total())
 
     def describe_memory(self):
         latest = [samples[-1][1] for (_, name), samples in self.series.items() if name == "private memory"]
@@ -128,13 +126,22 @@ class Samples:
 
     def check(self):
         """Returns the lines of the summary, and the problems."""
-        problems = []
+        problems = list(self.find_unmeasured())
         lines = [*self.check_series(problems), "", *self.check_progress(problems), ""]
         if self.run.seconds < MIN_SECONDS:
             lines.append(f"The run is too short to check levelling, which needs {MIN_SECONDS} s.")
         if self.run.seconds < 4 * MIN_QUARTER_SECONDS:
             lines.append("The run is too short to require progress in each quarter, so any progress counts.")
         return lines, problems
+
+    def find_unmeasured(self):
+        """Yields a problem for each check that could not have failed, for example because a metric was renamed."""
+        measured = [key for key, samples in self.series.items() if any(value for _, value in samples)]
+        clusters = (self.run.source, self.run.standby)
+        nodes = [cluster.node_name(node) for cluster in clusters for node in range(len(cluster.ports))]
+        for subject in [*TOLERANCES, *nodes]:
+            if not any(subject in key for key in measured):
+                yield f"there is no sample above 0 for '{subject}'"
 
     def check_series(self, problems):
         schemas = self.run.progress["schemas"].total() / 2
