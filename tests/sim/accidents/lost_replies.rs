@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use dohle::broker::ControllerLink;
-use dohle::controller::{Command, CreateTopics, NewTopic, Reply};
-use dohle::metadata::record::RecordOrigin;
+use dohle::client::{BrokerConnection, ClientError, ClientRuntime};
+use dohle::kafka_wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use dohle::kafka_wire::{ErrorCode, Text};
 
 use super::test_cluster::{Outcome, TIMEOUT, TestCluster, VOTERS};
 use super::{start_and_fill, wait_for_voters};
@@ -22,24 +22,16 @@ pub fn controller_dies_before_it_replies(cluster: &mut TestCluster<'_>) -> Outco
         let victim = active.0 as usize - 1;
 
         let name = format!("unique-{delay_ms}");
-        let topic = NewTopic { name: name.clone(), partitions: 1, replication_factor: 2, ..NewTopic::default() };
-        let command = Command::CreateTopics(CreateTopics { topics: vec![topic] });
-        let origin = RecordOrigin { address: "192.0.2.1".to_owned(), ..RecordOrigin::default() };
-        let identity = cluster.hosts.all[victim].identity().ok_or("the active controller is not running")?;
-        let addresses = NAMES[..VOTERS].iter().map(|host| format!("{host}:9093")).collect();
-        let applied = cluster.image().applied();
-        let world = cluster.new_world();
-        let result = cluster.hosts.spawn(async move {
-            let link = ControllerLink::new(world, identity, addresses);
-            Box::pin(link.submit_after(applied, &command, &origin, TIMEOUT / 2)).await
-        });
+        let survivor = format!("{}:9092", NAMES[(victim + 1) % VOTERS]);
+        let runtime = ClientRuntime::from(&cluster.new_world());
+        let result = cluster.hosts.spawn(Box::pin(create_once(runtime, survivor, Text::from(name.as_str()))));
 
         cluster.hosts.advance(Duration::from_millis(delay_ms))?;
         cluster.hosts.kill(victim);
         cluster.hosts.all[..VOTERS].iter().for_each(|host| host.machine.set_sync_latency(0));
         cluster.hosts.wait_until("the creation ends", |_| result.borrow().is_some())?;
         match result.take() {
-            Some(Ok((Reply::CreatedTopics(created), _))) if created.iter().all(|topic| topic.outcome.is_ok()) => {
+            Some(Ok(codes)) if codes == [ErrorCode::None] => {
                 cluster.wait_for("the created topic exists", |image| image.topics().named(&name).is_some())?;
             }
             other => return Err(format!("the creation of the new topic {name} returned {other:?}")),
@@ -50,4 +42,13 @@ pub fn controller_dies_before_it_replies(cluster: &mut TestCluster<'_>) -> Outco
         cluster.wait_until_healthy()?;
     }
     Ok(())
+}
+
+/// Sends a single request, so that any resend is the broker's. Returns the error codes of the response.
+async fn create_once(runtime: ClientRuntime, address: String, name: Text) -> Result<Vec<ErrorCode>, ClientError> {
+    let topic = CreatableTopic { name, num_partitions: 1, replication_factor: 2, ..Default::default() };
+    let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..Default::default() };
+    let connection = BrokerConnection::open(&runtime, &address, &Text::from_static("test"), TIMEOUT).await?;
+    let response = connection.call(&request, TIMEOUT).await?;
+    Ok(response.topics.iter().map(|topic| topic.error_code).collect())
 }
