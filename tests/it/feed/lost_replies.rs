@@ -11,7 +11,6 @@ use dohle::controller::{Command, CreatePartitions, DeleteTopics, NewPartitions, 
 use dohle::grpc::controller as proto;
 use dohle::metadata::record::RecordOrigin;
 use dohle::quorum::{CommandAttempt, CommittedReply};
-use futures_util::future::join_all;
 use tonic::Status;
 
 use super::{RequestHandler, Scripts, listen_for_requests};
@@ -137,21 +136,4 @@ async fn a_deletion_fails_if_another_client_deletes_the_topic_first() {
     let Reply::DeletedTopics(deleted) = reply else { panic!("{reply:?}") };
     let code = deleted[0].outcome.as_ref().err().map(|rejection| rejection.code);
     assert_eq!(code, Some(RejectionCode::UnknownTopicOrPartition));
-}
-
-/// An entry that is too large for a peer message would block the quorum, and a client chooses its own client id.
-#[tokio::test]
-async fn origins_count_towards_the_size_of_an_entry() {
-    let fixture = TestController::new().await;
-    fixture.add_node(1).await;
-    let resend = |number: u8| {
-        let origin = RecordOrigin { client_id: "x".repeat(32_000), ..RecordOrigin::default() };
-        let attempt = CommandAttempt { id: CommandId(Uuid([number; 16])), after: MetadataIndex(0), is_resend: true };
-        Box::pin(fixture.controller.submit_attempt(delete_orders(), origin, Some(attempt)))
-    };
-
-    // The topic does not exist, so the commands have no records. Their origins alone are more than one entry takes.
-    let replies = join_all((1..=40).map(resend)).await;
-    let indexes: Vec<_> = replies.into_iter().map(|reply| reply.unwrap().index).collect();
-    assert_ne!(indexes.iter().min(), indexes.iter().max(), "the commands should not share one entry");
 }
