@@ -213,7 +213,7 @@ impl Restart {
                 topic = %self.partition.name,
                 partition = %index,
                 %start,
-                "gave up the remote records that the recovered metadata named, because they had been deleted since"
+                "gave up the remote records that the recovered metadata named, because the store no longer has them"
             );
         } else if let RemoteAction::Commit { version, .. } = action {
             info!(

@@ -123,8 +123,6 @@ pub struct RemoteSegments {
     /// The newest timestamp in the oldest segment.
     pub first_timestamp: WallMillis,
     pub newest_timestamp: WallMillis,
-    /// Whether a recovery may pass over the list (T8). Its segments then cannot stand in for local ones (T4).
-    pub is_start_unconfirmed: bool,
 }
 
 /// The cluster's directory in the store, and the evidence that no other cluster uses it (T7, T8).

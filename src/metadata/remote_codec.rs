@@ -136,7 +136,6 @@ pub(crate) fn encode_segments(segments: RemoteSegments) -> proto::RemoteSegments
         count: segments.count,
         first_timestamp_ms: segments.first_timestamp.0,
         newest_timestamp_ms: segments.newest_timestamp.0,
-        is_start_unconfirmed: segments.is_start_unconfirmed,
     }
 }
 
@@ -150,6 +149,5 @@ pub(crate) fn decode_segments(it: proto::RemoteSegments) -> RemoteSegments {
         count: it.count,
         first_timestamp: WallMillis(it.first_timestamp_ms),
         newest_timestamp: WallMillis(it.newest_timestamp_ms),
-        is_start_unconfirmed: it.is_start_unconfirmed,
     }
 }

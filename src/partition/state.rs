@@ -11,12 +11,11 @@ use super::read::tail_memory::TailShare;
 use super::read::watch::Watches;
 use super::readers::Readers;
 use super::roles::send_queue::StreamQueues;
-use super::tiering::confirmed_start::ConfirmedStart;
 use super::tiering::lead_state::TieringState;
 use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
 use super::{AckSink, PartitionError, TopicSettings};
-use crate::base::ids::{LeaderEpoch, LogEnd, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::base::ledger::{Charge, Owner};
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
@@ -99,9 +98,6 @@ pub(super) struct PartitionInner {
     /// Whether a consumer may be waiting for records while this replica is a follower.
     pub(super) has_follower_readers: bool,
     pub(super) maintenance: MaintenanceState,
-    /// The index of the last image from which this replica has taken `remote`.
-    pub(super) remote_index: MetadataIndex,
-    pub(super) confirmed_start: ConfirmedStart,
     pub(super) tiering: TieringState,
     /// Set when a write fails for lack of disk space. A follower does not reopen its stream until space is freed.
     pub(super) is_disk_full: bool,
@@ -274,8 +270,6 @@ impl Partition {
             txn_watches: Watches::default(),
             has_follower_readers: false,
             maintenance: MaintenanceState::default(),
-            remote_index: MetadataIndex(0),
-            confirmed_start: ConfirmedStart::default(),
             tiering: TieringState::default(),
             is_disk_full: false,
             follow_after: Millis(0),

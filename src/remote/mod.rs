@@ -84,18 +84,6 @@
 //!   clock object's time. Until its fork marker exists, a resumed copy thus writes only lists that its original had
 //!   decided on.
 //!
-//!   A copy that is resumed at once has fresh claims. A list therefore drops records, by a higher start or by fewer
-//!   segments, only after a claim that began after their deletion has been verified. Two running copies meet at that
-//!   claim. Until then a list keeps the earlier start.
-//!
-//!   An upload that continues no remote segment cannot do that, and must not wait, because deletions may never pause.
-//!   Its list and the following ones record that their start is *unconfirmed*, until such a claim is verified. A
-//!   recovery passes over such a list if it would raise the start and the local log has its last batch. It keeps the
-//!   best earlier list instead, if the local log continues that one, and otherwise the local log alone. If the keeper
-//!   has begun to delete that earlier list's segments, a later claim was verified (T9), and the start is adopted.
-//!   The recovered leader cannot know what the other replicas have deleted. So local retention never relies on an
-//!   unconfirmed list, and a leader writes the list again once its start is confirmed, even if nothing is uploaded.
-//!
 //!   Each segment list records the number of its writer's claim. Before an operator claims a foreign directory, the
 //!   cluster writes a *takeover*, which names its current lists and is never deleted. No leader adopts another list
 //!   from before that claim, unless the cluster did not know the topic or had yet to look for the partition's lists.

@@ -28,10 +28,8 @@ pub struct SegmentList {
     /// The number of the writer's claim, which shows whether the list is older than a takeover (T8). It is 0 for a list
     /// that a restore has written.
     pub claim: u64,
-    /// The metadata may have a later start, because a list waits for a claim to confirm it where it can (T8).
+    /// The partition's start when this list was written. The metadata may have a later one.
     pub start: Offset,
-    /// Whether a claim had confirmed the start when this list was written. If not, a recovery may pass over the list.
-    pub is_start_confirmed: bool,
     /// The leader epochs of the segments' records, oldest first.
     pub epochs: Vec<EpochStart>,
     /// The segments, oldest first. Each begins where the one before it ends.
@@ -59,7 +57,7 @@ impl SegmentList {
     /// Returns the list that follows `previous`, with an `added` segment and the epochs of its records, if any.
     ///
     /// The start never falls. Every segment that ends at or before it is dropped, so the result may have none.
-    /// The caller sets the claim, and whether the start is confirmed.
+    /// The caller sets the claim.
     pub fn next(
         previous: Option<&Self>,
         version: UploadId,
@@ -68,15 +66,7 @@ impl SegmentList {
         added: Option<(RemoteSegment, &[EpochStart])>,
     ) -> Self {
         let start = previous.map_or(start, |previous| previous.start.max(start));
-        let mut list = Self {
-            version,
-            leader_epoch,
-            claim: 0,
-            start,
-            is_start_confirmed: true,
-            epochs: Vec::new(),
-            segments: Vec::new(),
-        };
+        let mut list = Self { version, leader_epoch, claim: 0, start, epochs: Vec::new(), segments: Vec::new() };
 
         if let Some(previous) = previous {
             list.segments.extend(previous.segments.iter().filter(|segment| segment.end > start));
@@ -133,7 +123,6 @@ impl SegmentList {
             count: self.segments.len() as u32,
             first_timestamp: first.retention_timestamp,
             newest_timestamp: timestamps.fold(first.retention_timestamp, Ord::max),
-            is_start_unconfirmed: !self.is_start_confirmed,
         })
     }
 
@@ -149,7 +138,6 @@ impl SegmentList {
             leader_epoch: self.leader_epoch.0,
             claim: self.claim,
             start: self.start.0,
-            is_start_unconfirmed: !self.is_start_confirmed,
             epochs: self.epochs.iter().map(encode_epoch).collect(),
             segments: self.segments.iter().map(encode_segment).collect(),
         };
@@ -167,7 +155,6 @@ impl SegmentList {
             leader_epoch: LeaderEpoch(message.leader_epoch),
             claim: message.claim,
             start: Offset(message.start),
-            is_start_confirmed: !message.is_start_unconfirmed,
             epochs: message.epochs.iter().map(decode_epoch).collect(),
             segments: message.segments.iter().map(decode_segment).collect(),
         };

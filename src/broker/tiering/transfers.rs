@@ -67,7 +67,7 @@ impl<'a> Attempt<'a> {
     }
 
     pub async fn shorten_list(&self) -> Result<Written, JobError> {
-        let start = self.context.partition.start().min(self.context.job.confirmed_start);
+        let start = self.context.partition.start();
         let claim = self.check_fresh_claims().await?;
         let previous = self.load_list().await?;
         self.write_list(claim, previous, start, None).await
@@ -84,11 +84,6 @@ impl<'a> Attempt<'a> {
         let epoch = self.context.job.leader_epoch;
         let start = partition.start();
         let from = self.log.map_or(start, |log| log.end().max(start));
-
-        // T8: the list keeps an earlier start until a claim has confirmed this one. That takes a list to continue.
-        let continues_list = self.log.is_some_and(|log| log.has_records() && log.end() == from);
-        let list_start = if continues_list { start.min(self.context.job.confirmed_start) } else { start };
-
         let worker = partition.export_worker();
         let begun = timeout(DISK_TIMEOUT, worker.compute(move || partition.begin_export(epoch, from))).await;
         let begun = begun.map_err(|_| JobError::Other(HintedError::new("the partition's disk does not respond")))?;
@@ -107,8 +102,8 @@ impl<'a> Attempt<'a> {
         let uploaded = self.access.run(async move { Box::pin(export.upload(&access, id)).await }).await;
         let added = uploaded.ok_or(JobError::Outdated)??;
 
-        // The metadata may have a later start. The commit keeps that one, and a later list records it.
-        self.write_list(claim, previous, list_start, Some(added)).await
+        // The start may have moved during the upload. The commit keeps the later one, and the next list records it.
+        self.write_list(claim, previous, start, Some(added)).await
     }
 
     /// Looks for a segment list that lost metadata had committed, and returns it with the start that it implies.
@@ -144,7 +139,6 @@ impl<'a> Attempt<'a> {
         let key = self.context.key();
         let version = self.id;
         let epoch = self.context.job.leader_epoch;
-        let is_start_confirmed = is_next_start_confirmed(previous.as_deref(), start, self.context.job.confirmed_start);
 
         // The cluster may have lost the directory during the upload (T8).
         if self.access.store_state().is_none_or(|store| store.ownership == Ownership::Foreign) {
@@ -152,8 +146,7 @@ impl<'a> Attempt<'a> {
         }
         let write = async move {
             let added = added.as_ref().map(|(segment, epochs)| (*segment, epochs.as_slice()));
-            let next = SegmentList::next(previous.as_deref(), version, epoch, start, added);
-            let list = SegmentList { claim, is_start_confirmed, ..next };
+            let list = SegmentList { claim, ..SegmentList::next(previous.as_deref(), version, epoch, start, added) };
             if list.segments.is_empty() {
                 return Err(JobError::Outdated);
             }
@@ -224,14 +217,6 @@ async fn check_owner(access: Arc<RemoteAccess>) -> Result<(RemoteStore, OwnerObj
     }
 }
 
-/// Returns whether a claim has confirmed the start of the list that follows `previous` (T8). That start never falls.
-fn is_next_start_confirmed(previous: Option<&SegmentList>, start: Offset, confirmed_start: Offset) -> bool {
-    match previous.filter(|previous| previous.start >= start) {
-        Some(previous) => previous.is_start_confirmed || previous.start <= confirmed_start,
-        None => start <= confirmed_start,
-    }
-}
-
 /// Local retention moves the local start only to the end of a remote segment (T4). If it is anywhere else, a deletion
 /// has moved it, and the records before it must stay deleted.
 fn choose_adopted_start(list: &SegmentList, local_start: Offset) -> Offset {
@@ -245,24 +230,6 @@ mod tests {
     use crate::base::clock::WallMillis;
     use crate::base::ids::{LeaderEpoch, MetadataIndex};
     use crate::metadata::remote::Checksum;
-
-    #[test]
-    fn a_start_stays_unconfirmed_until_the_confirmed_start_has_reached_it() {
-        let id = UploadId { index: MetadataIndex(1), nonce: 0 };
-        let list = SegmentList::next(None, id, LeaderEpoch(0), Offset(50), None);
-        for (case, previous, start, confirmed_start, expected) in [
-            ("a first list of a whole log", None, 0, 0, true),
-            ("a first list after a deletion", None, 50, 40, false),
-            ("an unconfirmed list is continued", Some(false), 40, 40, false),
-            ("a claim has confirmed it", Some(false), 50, 50, true),
-            ("a restarted leader continues a confirmed list", Some(true), 0, 0, true),
-            ("a confirmed list is replaced", Some(true), 90, 50, false),
-        ] {
-            let previous = previous.map(|is_start_confirmed| SegmentList { is_start_confirmed, ..list.clone() });
-            let is_confirmed = is_next_start_confirmed(previous.as_ref(), Offset(start), Offset(confirmed_start));
-            assert_eq!(is_confirmed, expected, "{case}");
-        }
-    }
 
     #[test]
     fn an_adopted_list_does_not_bring_back_deleted_records() {
@@ -284,7 +251,6 @@ mod tests {
             leader_epoch: LeaderEpoch(0),
             claim: 0,
             start: Offset(10),
-            is_start_confirmed: true,
             epochs: Vec::new(),
             segments,
         };

@@ -233,7 +233,6 @@ fn segments(end: i64) -> RemoteSegments {
         count: 6,
         first_timestamp: WallMillis(7),
         newest_timestamp: WallMillis(8),
-        is_start_unconfirmed: false,
     }
 }
 

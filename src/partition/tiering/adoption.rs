@@ -5,10 +5,8 @@
 //!
 //! The exception is a list of another copy of the cluster. It is passed over if its records disagree with this
 //! cluster's (T6), or if a takeover rejects it (T8). If two copies have run and nothing shows which one wrote it, the
-//! search fails. A copy that ran for less than a round leaves no sign of itself, so a list with an unconfirmed start is
-//! passed over too, if it would only delete records (T8).
+//! search fails.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::time::timeout;
@@ -37,19 +35,10 @@ struct LogHistory {
 pub(crate) enum RecoveredList {
     Newer(SegmentList, RemoteSegments),
     Unchanged,
-    /// The lost metadata has given up the segments. The records now begin at `start`.
+    /// The lost metadata has given up the segments, and the keeper has deleted them. The records now begin at `start`.
     Deleted {
         start: Offset,
     },
-}
-
-impl RecoveredList {
-    fn into_newer(self) -> Option<(SegmentList, RemoteSegments)> {
-        match self {
-            Self::Newer(list, segments) => Some((list, segments)),
-            Self::Unchanged | Self::Deleted { .. } => None,
-        }
-    }
 }
 
 /// Compares a recovered remote log with the store. Fails and locks like [`find_adoptable_list`].
@@ -61,10 +50,11 @@ pub(crate) async fn find_recovered_list(
     let (objects, takeovers, history) = survey(access, &bucket, partition).await?;
     let start = history.start_after_deletion(&objects);
     let key = (partition.topic, partition.index);
-    let chosen = Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, false)).await?;
-    Ok(match (chosen, start) {
-        (RecoveredList::Unchanged, Some(start)) => RecoveredList::Deleted { start },
-        (chosen, _) => chosen,
+    let newer = Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, false)).await?;
+    Ok(match (newer, start) {
+        (Some((list, segments)), _) => RecoveredList::Newer(list, segments),
+        (None, Some(start)) => RecoveredList::Deleted { start },
+        (None, None) => RecoveredList::Unchanged,
     })
 }
 
@@ -81,9 +71,7 @@ pub(crate) async fn find_adoptable_list(
     let bucket = access.bucket()?;
     let (objects, takeovers, history) = survey(access, &bucket, partition).await?;
     let key = (partition.topic, partition.index);
-    Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, true))
-        .await
-        .map(RecoveredList::into_newer)
+    Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, true)).await
 }
 
 /// Returns what the store and the replica have of a partition.
@@ -111,19 +99,7 @@ struct Candidate {
     verdict: ListVerdict,
 }
 
-/// The lists of a partition, and the replica with which a search compares them.
-struct Search<'a, B> {
-    bucket: &'a Bucket,
-    key: PartitionKey,
-    /// The lists that are newer than the metadata's, oldest first.
-    objects: &'a [RemoteObject],
-    committed: Option<&'a SegmentList>,
-    history: &'a LogHistory,
-    batches: &'a B,
-    must_continue: bool,
-}
-
-/// Chooses the best list, or an earlier one if the best has an unconfirmed start and no record that would be lost (T8).
+/// Reads every newer list, because any number of another copy's lists may come before this cluster's.
 async fn choose_list(
     bucket: &Bucket,
     key: PartitionKey,
@@ -132,82 +108,18 @@ async fn choose_list(
     history: &LogHistory,
     batches: &impl LocalBatches,
     must_continue: bool,
-) -> Result<RecoveredList, RemoteError> {
-    let counts = count_segment_objects(&objects);
+) -> Result<Option<(SegmentList, RemoteSegments)>, RemoteError> {
     let current = history.remote.and_then(|remote| remote.version);
     objects.retain(|object| list_version(object).is_some() && list_version(object) >= current);
     objects.sort_by_key(list_version);
     let committed = read_committed_list(bucket, key, &objects, current).await?;
     objects.retain(|object| list_version(object) > current);
-    let search =
-        Search { bucket, key, objects: &objects, committed: committed.as_ref(), history, batches, must_continue };
 
-    let mut best = Box::pin(find_best(&search, &mut takeovers, None)).await?;
-    let known_start = history.remote.map_or(Offset(0), |remote| remote.start);
-    let has_remote_records = history.remote.is_some_and(|remote| remote.has_records());
-    while let Some(Candidate { list, segments, local, .. }) = &best {
-        let has_only_local_records = local.confirms(segments.end.plus(-1));
-        if list.is_start_confirmed || list.start <= known_start || !has_only_local_records {
-            break;
-        }
-
-        let earlier = Box::pin(find_best(&search, &mut takeovers, Some(list.start))).await?;
-        let kept = committed.as_ref().filter(|_| has_remote_records);
-        let other = earlier.as_ref().map(|earlier| &earlier.list).or(kept);
-        let other_end = match &earlier {
-            Some(earlier) => Some(earlier.segments.end),
-            None => history.remote.filter(RemoteLog::has_records).map(|remote| remote.end()),
-        };
-
-        // No other list reaches the local log. That log is then all that can stay, and must have more than this list.
-        let Some(other_end) = other_end.filter(|end| *end >= history.start) else {
-            if history.start >= list.start {
-                break;
-            }
-            let start = history.start;
-            return Ok(if has_remote_records { RecoveredList::Deleted { start } } else { RecoveredList::Unchanged });
-        };
-
-        // The keeper deletes a replaced segment only after a later claim (T9), so a missing one confirms the start.
-        let can_replace = |other: &SegmentList| {
-            other.start < list.start && is_complete(other, &counts) && history.accepts(other, other_end, true)
-        };
-        if !other.is_some_and(can_replace) {
-            break;
-        }
-        best = earlier;
-    }
-    Ok(best.map_or(RecoveredList::Unchanged, |best| RecoveredList::Newer(best.list, best.segments)))
-}
-
-/// Returns how many objects each remote segment has in the store.
-fn count_segment_objects(objects: &[RemoteObject]) -> BTreeMap<UploadId, u32> {
-    let mut counts = BTreeMap::new();
-    for (id, _) in objects.iter().filter(|object| list_version(object).is_none()).filter_map(|object| object.name) {
-        *counts.entry(id).or_default() += 1;
-    }
-    counts
-}
-
-/// Returns whether every segment has its data objects, its summary and its snapshot.
-fn is_complete(list: &SegmentList, counts: &BTreeMap<UploadId, u32>) -> bool {
-    list.segments.iter().all(|segment| counts.get(&segment.id).is_some_and(|count| *count >= segment.data_objects + 2))
-}
-
-/// Reads every newer list, because any number of another copy's lists may come before this cluster's. Leaves out those
-/// with an unconfirmed start from `passed_start` on.
-async fn find_best<B: LocalBatches>(
-    search: &Search<'_, B>,
-    takeovers: &mut Takeovers,
-    passed_start: Option<Offset>,
-) -> Result<Option<Candidate>, RemoteError> {
-    let Search { bucket, key, objects, committed, history, batches, must_continue } = *search;
     let mut best: Option<Candidate> = None;
     for object in objects.iter().rev() {
         // An attempt builds on every list that was committed before it began.
         let index = list_version(object).map(|version| version.index);
-        let is_superseded =
-            passed_start.is_some() || best.as_ref().is_some_and(|best| Some(best.list.version.index) > index);
+        let is_superseded = best.as_ref().is_some_and(|best| Some(best.list.version.index) > index);
         let (list, segments) = match bucket.read_uncommitted_list(key, object).await {
             Err(RemoteError::Missing(_) | RemoteError::Corrupt { .. }) if is_superseded => continue,
             Err(RemoteError::Corrupt { key, reason }) => {
@@ -220,14 +132,11 @@ async fn find_best<B: LocalBatches>(
             }
             read => read?,
         };
-        if !list.is_start_confirmed && passed_start.is_some_and(|start| list.start >= start) {
-            continue;
-        }
         let verdict = takeovers.check(bucket, key, &list).await?;
         if verdict == ListVerdict::Rejected || !history.accepts(&list, segments.end, must_continue) {
             continue;
         }
-        if let Some(committed) = committed
+        if let Some(committed) = &committed
             && let Agreement::DifferentAt(_) = compare_lists(bucket, key, committed, &list).await?
         {
             continue;
@@ -271,7 +180,7 @@ async fn find_best<B: LocalBatches>(
             return Err(describe_dispute(key, list, fork));
         }
     }
-    Ok(best)
+    Ok(best.map(|best| (best.list, best.segments)))
 }
 
 /// Returns the list that the metadata names, if it is intact and the sorted `objects` have a newer one.
@@ -434,67 +343,9 @@ mod tests {
             let log = LogHistory { remote, ..history(start, values.len() as i64, &[(3, start)]) };
             let objects = bucket.list_partition(KEY).await.unwrap();
             let chosen = choose_list(&bucket, KEY, objects, Takeovers::default(), &log, &batches(values), false).await;
-            let adopted = chosen.map(|found| found.into_newer().map(|(list, _)| list.version.index.0));
+            let adopted = chosen.map(|found| found.map(|(list, _)| list.version.index.0));
             let adopted = adopted.map_err(|error| error.to_string().contains("two copies of the cluster"));
             assert_eq!(adopted, expected, "{case}");
-        }
-    }
-
-    /// Uploads the offsets from `start` to `end` of `RECORDS`, and writes a list that has only that segment.
-    async fn upload_range(bucket: &Bucket, index: u64, (start, end): (u8, u8), is_start_confirmed: bool) -> RemoteLog {
-        let version = UploadId { index: MetadataIndex(index), nonce: 1 };
-        let all = batches(RECORDS);
-        let parts = all[usize::from(start)..usize::from(end)].iter().flat_map(Batch::parts);
-        let bytes: Vec<u8> = parts.flat_map(|part| part.to_vec()).collect();
-
-        let start = Offset(i64::from(start));
-        let mut writer = SegmentWriter::new(bucket, KEY, version, start);
-        writer.write(bytes.into()).await.unwrap();
-        let segment = writer.finish(Offset(i64::from(end)), WallMillis(0), Vec::new(), &[]).await.unwrap();
-        let entries = epochs(&[(3, start.0)]);
-        let next = SegmentList::next(None, version, LeaderEpoch(3), start, Some((segment, &entries[..])));
-        let segments = Some(bucket.write_list(KEY, &SegmentList { is_start_confirmed, ..next }).await.unwrap());
-        RemoteLog { start, version: Some(version), segments, ..RemoteLog::default() }
-    }
-
-    const RECORDS: &str = "abcdefgh";
-
-    #[tokio::test]
-    async fn an_unconfirmed_start_is_not_adopted_if_passing_over_its_list_loses_nothing() {
-        // List 7 has the offsets from 0 to 3. The lists 8 and 9 start at offset 5, and end at 7 and 8.
-        for (case, older, (start, end), is_confirmed, expected) in [
-            ("the log has everything", "absent", (0, 8), false, "unchanged"),
-            ("the start is confirmed", "absent", (0, 8), true, "list 9"),
-            ("the log has the same start", "absent", (5, 8), false, "list 9"),
-            ("local retention has relied on the list", "absent", (7, 8), false, "list 9"),
-            ("the log is too short", "absent", (0, 7), false, "list 9"),
-            ("the log continues the known list", "known", (3, 8), false, "unchanged"),
-            ("the log continues a lost list", "lost", (3, 8), false, "list 7"),
-            ("the keeper has begun to delete", "incomplete", (3, 8), false, "list 9"),
-            ("the log has followed an earlier deletion", "known", (4, 8), false, "start 4"),
-            ("the log has followed this deletion", "known", (5, 8), false, "list 9"),
-        ] {
-            let bucket = Bucket::new(Arc::new(MemoryStore::default()), "cluster", Arc::default());
-            let mut remote = RemoteLog::UNKNOWN;
-            if older != "absent" {
-                let uploaded = upload_range(&bucket, 7, (0, 3), true).await;
-                remote = if older == "lost" { remote } else { uploaded };
-            }
-            if older == "incomplete" {
-                bucket.delete(&[object_key(KEY, remote.version.unwrap(), ObjectKind::Data(0))]).await.unwrap();
-            }
-            upload_range(&bucket, 8, (5, 7), is_confirmed).await;
-            upload_range(&bucket, 9, (5, 8), is_confirmed).await;
-
-            let log = LogHistory { remote: Some(remote), ..history(start, end, &[(3, start)]) };
-            let objects = bucket.list_partition(KEY).await.unwrap();
-            let chosen = choose_list(&bucket, KEY, objects, Takeovers::default(), &log, &batches(RECORDS), false).await;
-            let outcome = match chosen.unwrap() {
-                RecoveredList::Newer(list, _) => format!("list {}", list.version.index.0),
-                RecoveredList::Unchanged => "unchanged".to_owned(),
-                RecoveredList::Deleted { start } => format!("start {}", start.0),
-            };
-            assert_eq!(outcome, expected, "{case}");
         }
     }
 
@@ -522,7 +373,6 @@ mod tests {
             leader_epoch: LeaderEpoch(3),
             claim: 1,
             start: Offset(20),
-            is_start_confirmed: true,
             epochs,
             segments: vec![segment],
         }
@@ -545,7 +395,7 @@ mod tests {
             let chosen =
                 choose_list(&bucket, key, objects, Takeovers::default(), &history(0, 0, &[]), &batches(""), false)
                     .await;
-            let adopted = chosen.ok().map(|found| found.into_newer().map(|(list, _)| list));
+            let adopted = chosen.ok().map(|found| found.map(|(list, _)| list));
             assert_eq!(adopted, is_passed_over.then(|| Some(list())), "index {index}");
         }
     }
@@ -583,7 +433,7 @@ mod tests {
         let objects = bucket.list_partition(KEY).await?;
         let takeovers = Takeovers::of(&bucket.read_owner().await?, None);
         let chosen = choose_list(bucket, KEY, objects, takeovers, &history(0, 0, &[]), &batches(""), false).await?;
-        Ok(chosen.into_newer().map(|(list, _)| list.version.index.0))
+        Ok(chosen.map(|(list, _)| list.version.index.0))
     }
 
     #[tokio::test]

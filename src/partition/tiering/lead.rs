@@ -114,7 +114,6 @@ impl PartitionInner {
         progress.is_checking |= is_check_due;
         progress.wake_at = None;
         let rolled = self.roll_if_old(partition, &mut progress, leader_epoch, moment, effects);
-        self.confirm_start(store, moment.now);
         let plan = self.plan_tiering(&mut progress, store, &replicas, moment);
         // Only a move is an order to delete. The start itself falls if the first upload adopts a segment list.
         if plan.start > self.start() {
@@ -122,7 +121,6 @@ impl PartitionInner {
         }
         self.start_tiering_jobs(partition, &mut progress, &plan, leader_epoch, moment.now, effects);
         self.watch_upload_backlog(&mut progress, &plan, moment);
-        self.watch_claims(&mut progress, moment.now);
         self.report_gap(partition, &plan);
         self.tiering.progress = Some(progress);
         self.advance_log_start(partition, plan.local_start, effects).and(rolled)
@@ -172,7 +170,6 @@ impl PartitionInner {
             high_watermark: self.role.high_watermark(),
             last_stable: self.upload_limit(),
             requested_start: self.tiering.requested_start,
-            confirmed_start: self.confirmed_start.offset(),
             remote: self.remote,
             list: list.as_ref().map(|list| list.segments.as_slice()),
             excerpt: progress.excerpt,
@@ -201,15 +198,13 @@ impl PartitionInner {
         let change = plan.change.filter(|_| !is_needless).map(TieringJobKind::Change);
         let transfer = plan.transfer.map(TieringJobKind::Transfer);
         let version = self.remote.and_then(|remote| remote.version);
-        let confirmed_start = self.confirmed_start.offset();
         for (kind, slot) in [(change, &mut progress.changes), (transfer, &mut progress.transfers)] {
             let Some(kind) = kind else {
                 slot.error = None;
                 continue;
             };
             if slot.try_start(now) {
-                let job = TieringJob { leader_epoch, version, confirmed_start, kind };
-                effects.push(PartitionEffect::Tier(Arc::clone(partition), job));
+                effects.push(PartitionEffect::Tier(Arc::clone(partition), TieringJob { leader_epoch, version, kind }));
             }
             progress.wake_at = earlier(progress.wake_at, slot.retry_at());
         }
@@ -232,17 +227,6 @@ impl PartitionInner {
         // The local start follows the start only as far as the high watermark.
         if plan.local_start < self.start() {
             progress.wake_at = earlier(progress.wake_at, Some(now.plus(4 * MIN_POLL_MS)));
-        }
-    }
-
-    /// Plans again soon while the list waits for a claim to confirm the start (T8). A signal for each claim
-    /// would cost every idle partition.
-    fn watch_claims(&self, progress: &mut Progress, now: Millis) {
-        let segments = self.remote.and_then(|remote| remote.segments);
-        let needs_claim = segments.is_some_and(|it| it.first_end <= self.start() || it.is_start_unconfirmed);
-        if let Some(since) = self.confirmed_start.pending_since().filter(|_| needs_claim) {
-            let pause = (now.ms_since(since) / 4).clamp(MIN_POLL_MS, MAX_POLL_MS);
-            progress.wake_at = earlier(progress.wake_at, Some(now.plus(pause)));
         }
     }
 

@@ -21,8 +21,6 @@ pub struct TieringJob {
     pub leader_epoch: LeaderEpoch,
     /// The version of the remote log for which the job was planned.
     pub version: Option<UploadId>,
-    /// The highest start that a later claim has confirmed. A list that continues another rises no further (T8).
-    pub confirmed_start: Offset,
     pub kind: TieringJobKind,
 }
 

@@ -15,7 +15,6 @@ mod agreement;
 pub(crate) mod cache;
 mod chunk;
 mod chunk_table;
-pub(super) mod confirmed_start;
 pub(crate) mod export;
 mod lead;
 pub(super) mod lead_state;
@@ -32,20 +31,13 @@ use std::sync::Arc;
 use super::state::{Partition, PartitionInner};
 use crate::base::ids::Offset;
 use crate::base::mutants::Mutant;
-use crate::base::time::Millis;
 use crate::metadata::Image;
-use crate::metadata::remote::{RemoteLog, RemoteStore};
+use crate::metadata::remote::RemoteLog;
 
 impl PartitionInner {
     /// Returns the first offset that clients can read (T4). It can be above the local start, which follows it later.
     pub(super) fn start(&self) -> Offset {
         self.remote.map_or_else(|| self.log.log_start(), |remote| remote.start)
-    }
-
-    /// Notes the current start, and confirms an earlier one if `store` shows a later claim (T8).
-    fn confirm_start(&mut self, store: Option<&RemoteStore>, now: Millis) {
-        let start = self.start();
-        self.confirmed_start.update(start, self.remote_index, store, now);
     }
 
     /// Returns the offset up to which records may be uploaded (T3).
@@ -77,19 +69,11 @@ impl Partition {
     /// leader knows every upload that its predecessors have committed (T6).
     pub fn update_remote_log(self: &Arc<Self>, image: &Image) {
         let remote = image.remote().live_log(self.topic, self.index);
-        let store = image.remote().store();
-        let now = self.context.now();
-        {
-            let mut state = self.lock();
-            state.remote_index = image.applied();
-            if state.remote == remote {
-                state.confirm_start(store, now);
-                return;
-            }
+        if remote == self.remote_log() {
+            return;
         }
         self.with_state(|state, effects| {
             state.remote = remote;
-            state.confirm_start(store, now);
 
             // Once the metadata no longer has the start, it must survive the loss of the checkpoint, as after a trim.
             state.maintenance.was_trimmed |= remote.is_none();

@@ -31,8 +31,6 @@ pub(in crate::partition) struct Situation<'a> {
     pub last_stable: Offset,
     /// The highest start that a client, a mirror or retention has requested.
     pub requested_start: Offset,
-    /// The highest start that a later claim has confirmed, so that a segment list may have it (T8).
-    pub confirmed_start: Offset,
     pub remote: Option<RemoteLog>,
     /// The segments of the list that `remote` names, if it has just been loaded.
     pub list: Option<&'a [RemoteSegment]>,
@@ -101,8 +99,7 @@ pub enum Transfer {
     LoadList,
     /// Uploads the next remote segment. The local segment that it comes from has this many bytes.
     Upload { bytes: u64 },
-    /// Writes a segment list without the segments before the confirmed start, so that the keeper can delete them (T9).
-    /// Also records that a claim has confirmed the start (T8).
+    /// Writes a segment list without the segments before the start, so that the keeper can delete them (T9).
     ShortenList,
 }
 
@@ -152,7 +149,7 @@ impl Situation<'_> {
         let (local_start, local_retention_at, local_retention_needs_list) = self.plan_local_start();
         let needs_list = retention_needs_list || local_retention_needs_list;
         let upload = self.plan_upload();
-        let is_list_behind = self.is_list_behind();
+        let is_list_too_long = self.is_list_too_long();
 
         // A check must not wait behind a backlog of uploads, because it may be what frees the disk.
         let transfer = match upload {
@@ -160,12 +157,12 @@ impl Situation<'_> {
             // Records that are about to be deleted are not worth uploading.
             _ if start > self.committed_start() && start >= self.remote_end() => None,
             Ok(Some(bytes)) => Some(Transfer::Upload { bytes }),
-            _ => (is_list_behind && self.check_store().is_ok()).then_some(Transfer::ShortenList),
+            _ => (is_list_too_long && self.check_store().is_ok()).then_some(Transfer::ShortenList),
         };
 
         // Nothing signals that the store can be used again.
         let waits_for_store = needs_list
-            || (is_list_behind && self.check_store().is_err())
+            || (is_list_too_long && self.check_store().is_err())
             || (self.is_list_obsolete() && self.is_foreign());
         let check_times = [retention_at, local_retention_at, waits_for_store.then_some(self.now)];
         Plan {
@@ -241,11 +238,6 @@ impl Situation<'_> {
         if Mutant::UploadNotAwaited.is_enabled() {
             return (local_start.max(self.high_watermark), None, false);
         }
-
-        // T8: a replica that has missed the deletion may lead after a recovery, and pass over this list.
-        if segments.is_start_unconfirmed {
-            return (local_start, None, false);
-        }
         let bound = segments.end.min(self.high_watermark);
         let expiry = self.expire(self.local_candidates(local_start), self.local_retention, local_start, bound);
         if expiry.start == local_start {
@@ -317,12 +309,9 @@ impl Situation<'_> {
         self.remote.is_some_and(|remote| remote.segments.is_some() && !remote.has_records())
     }
 
-    /// Returns whether a claim has confirmed something that the list does not record yet (T8).
-    fn is_list_behind(&self) -> bool {
-        let is_confirmed = self.committed_start() <= self.confirmed_start;
-        let is_behind =
-            |it: RemoteSegments| it.first_end <= self.confirmed_start || (it.is_start_unconfirmed && is_confirmed);
-        self.visible_segments().is_some_and(is_behind) && self.is_enabled
+    fn is_list_too_long(&self) -> bool {
+        let has_passed = self.visible_segments().is_some_and(|segments| segments.first_end <= self.committed_start());
+        has_passed && self.is_enabled
     }
 
     fn plan_change(&self, start: Offset, local_start: Offset, transfer: Option<Transfer>) -> Option<MetadataChange> {

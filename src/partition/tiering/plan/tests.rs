@@ -37,8 +37,6 @@ struct Case {
     high_watermark: i64,
     last_stable: i64,
     requested_start: i64,
-    /// `None` if a claim has confirmed the current start.
-    confirmed_start: Option<i64>,
     remote: Option<RemoteLog>,
     list: Vec<RemoteSegment>,
     has_list: bool,
@@ -70,7 +68,6 @@ impl Case {
             count: list.len() as u32,
             first_timestamp: WallMillis(remote.start + 100),
             newest_timestamp: WallMillis(remote.end),
-            is_start_unconfirmed: false,
         };
         let log = RemoteLog {
             start: Offset(remote.start),
@@ -110,7 +107,6 @@ impl Case {
             high_watermark: end,
             last_stable: end,
             requested_start: 0,
-            confirmed_start: None,
             remote: (!list.is_empty()).then_some(log),
             list,
             has_list: false,
@@ -191,10 +187,6 @@ impl Case {
         Self { requested_start, ..self }
     }
 
-    fn confirmed_to(self, start: i64) -> Self {
-        Self { confirmed_start: Some(start), ..self }
-    }
-
     /// Returns the partition after a run that had the segment list, once its decisions have taken effect.
     fn after_run_with_list(self) -> Self {
         let plan = self.clone().listed().plan();
@@ -203,7 +195,6 @@ impl Case {
     }
 
     fn plan(&self) -> Plan {
-        let start = self.remote.map_or(self.local_start, |remote| remote.start.0);
         let situation = Situation {
             now: WallMillis(NOW),
             is_check_due: self.is_check_due,
@@ -216,7 +207,6 @@ impl Case {
             high_watermark: Offset(self.high_watermark),
             last_stable: Offset(self.last_stable),
             requested_start: Offset(self.requested_start),
-            confirmed_start: Offset(self.confirmed_start.unwrap_or(start)),
             remote: self.remote,
             list: self.has_list.then_some(self.list.as_slice()),
             excerpt: self.excerpt,
@@ -345,40 +335,6 @@ fn closed_segments_are_uploaded_unless_something_is_in_the_way() {
             Some(ShortenList),
             Some(Obstacle::CopyDisabled),
         ),
-    ];
-    for (name, case, transfer, obstacle) in cases {
-        let plan = case.plan();
-        assert_eq!((plan.transfer, plan.obstacle), (transfer, obstacle), "{name}");
-    }
-}
-
-#[test]
-fn local_retention_waits_until_the_list_has_a_confirmed_start() {
-    let confirmed = Case::new(300..500, &[300, 400, 500, 550]).retaining_locally(expiring(500));
-    let unconfirmed = confirmed.clone().with(|case| {
-        case.remote.as_mut().unwrap().segments.as_mut().unwrap().is_start_unconfirmed = true;
-    });
-    for (name, case, local_start, transfer) in [
-        ("no claim has confirmed the start", unconfirmed.clone().confirmed_to(0), 300, None),
-        ("only the leader knows of the confirmation", unconfirmed, 300, Some(ShortenList)),
-        ("the list records it", confirmed, 500, None),
-    ] {
-        let plan = case.plan();
-        assert_eq!((plan.local_start, plan.transfer), (Offset(local_start), transfer), "{name}");
-    }
-}
-
-#[test]
-fn an_unconfirmed_deletion_delays_a_shorter_list_but_no_upload() {
-    let upload = Some(Upload { bytes: 1_000 });
-    let cases = [
-        ("no segment may go yet", Case::steady().starting_at(300).confirmed_to(99), None, None),
-        ("one segment may go", Case::steady().starting_at(300).confirmed_to(100), Some(ShortenList), None),
-        ("an upload continues the list", Case::behind().starting_at(300).confirmed_to(0), upload, None),
-        ("an upload replaces the list", Case::behind().starting_at(520).confirmed_to(500), upload, None),
-        ("it does so after a claim", Case::behind().starting_at(520).confirmed_to(520), upload, None),
-        ("the first upload after a deletion", Case::fresh().confirmed_to(0), upload, None),
-        ("the first upload of a whole log", Case::new(0..0, &[0, 100, 150]).confirmed_to(0), upload, None),
     ];
     for (name, case, transfer, obstacle) in cases {
         let plan = case.plan();

@@ -17,8 +17,8 @@ use crate::base::tests::inert_world::inert_world;
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::config;
 use crate::log::{EpochStart, LastShutdown, Log, Manifest, ProducerEntry, RecoveryParams, TxnIndexCount};
-use crate::metadata::remote::{RemoteLog, RemoteRecord, RemoteSegments, RemoteStore, UploadId};
-use crate::metadata::{Image, MetadataRecord};
+use crate::metadata::Image;
+use crate::metadata::remote::{RemoteLog, RemoteSegments, UploadId};
 use crate::partition::tiering::outcome::find_outcome;
 use crate::partition::{
     AckSink, BrokerContext, Partition, PartitionError, ProducerLoader, RestartStep, SendQueue, StartState, TargetRole,
@@ -385,21 +385,6 @@ fn a_replica_needs_no_store_once_its_remote_records_are_given_up() {
     replica.lead();
     assert_eq!(replica.restart().unwrap(), [RestartStep::Reset(REMOTE_END)]);
     assert_eq!(replica.partition.end_with_epoch(), LogEnd { epoch: EPOCH, offset: REMOTE_END });
-}
-
-#[test]
-fn a_claim_confirms_a_start_that_the_replica_saw_before_it_was_elected() {
-    let replica = Replica::with_records(REMOTE_EPOCH, batches(PRODUCER, 4));
-    replica.partition.on_watermarks(STREAM, Watermarks { high_watermark: REMOTE_END, log_start: Offset(2) });
-    let mut image = Image::default();
-    replica.partition.update_remote_log(&image);
-    assert_eq!(replica.partition.lock().confirmed_start.offset(), Offset(0), "there has been no claim");
-
-    let store = RemoteStore { is_claim_verified: true, ..RemoteStore::created(ME, "cluster", 1, MetadataIndex(10)) };
-    image.apply(MetadataIndex(10), &MetadataRecord::Remote(RemoteRecord::StoreSet(Arc::new(store))));
-    replica.partition.update_remote_log(&image);
-    replica.lead();
-    assert_eq!(replica.partition.lock().confirmed_start.offset(), Offset(2));
 }
 
 #[test]

@@ -250,5 +250,5 @@ fn build_list(version: UploadId, start: Offset, epochs: &[EpochStart], segments:
 
     // The epoch of the source's leader could be above those in which this cluster will write its own lists.
     let leader_epoch = epochs.last().map_or(LeaderEpoch(0), |entry| entry.epoch);
-    SegmentList { version, leader_epoch, claim: 0, start, is_start_confirmed: true, epochs, segments }
+    SegmentList { version, leader_epoch, claim: 0, start, epochs, segments }
 }

@@ -77,15 +77,7 @@ impl Fixture {
         let start = Offset(start);
         let segments = self.segments.iter().filter(|segment| segment.end > start).copied().collect();
         let epochs = vec![EpochStart { epoch: LeaderEpoch(3), start: Offset(0) }];
-        let list = SegmentList {
-            version,
-            leader_epoch: LeaderEpoch(7),
-            claim: 0,
-            start,
-            is_start_confirmed: true,
-            epochs,
-            segments,
-        };
+        let list = SegmentList { version, leader_epoch: LeaderEpoch(7), claim: 0, start, epochs, segments };
         let segments = Some(self.old.write_list(KEY, &list).await.unwrap());
 
         let mut catalog = source_catalog();

@@ -304,21 +304,11 @@ fn a_resumed_broker_writes_no_list_before_a_round_has_noticed_the_suspension() {
     let mut topic = Topic::new(&cluster, JOBS);
     topic.append(3);
     topic.wait_for_offset(LATEST_TIERED, topic.tail() - 1);
-    let earlier = store.list_with("list");
-
-    // This could be a copy that was resumed at once. It uploads, but no claim lets it drop the trimmed segment.
-    trim(&cluster, JOBS, 10);
-    topic.append(1);
-    topic.wait_for_offset(LATEST_TIERED, topic.tail() - 1);
     let lists = store.list_with("list");
-    let longest = earlier.iter().map(|list| fs::metadata(list).unwrap().len()).max().unwrap();
-    for list in lists.iter().filter(|list| !earlier.contains(list)) {
-        assert!(fs::metadata(list).unwrap().len() > longest + 20, "{list:?} should have one more segment");
-    }
 
-    // The machine is resumed a day later. A recovered original would adopt any list that it writes.
+    // The machine is resumed a day later. A recovered original would adopt any list with this trim.
     store.age_claims(Duration::from_secs(86_400));
-    trim(&cluster, JOBS, 20);
+    trim(&cluster, JOBS, 10);
     topic.append(1);
 
     // Each attempt writes the clock object again. The last one shows that an earlier one has ended.
@@ -331,5 +321,5 @@ fn a_resumed_broker_writes_no_list_before_a_round_has_noticed_the_suspension() {
 
     claim(&cluster, "remote claim --yes");
     topic.wait_for_offset(LATEST_TIERED, topic.tail() - 1);
-    topic.wait_for_start(20);
+    topic.wait_for_start(10);
 }
