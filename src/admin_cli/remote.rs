@@ -78,6 +78,9 @@ Examples:
         /// Claim even if the store has uploads that this cluster lacks, or lacks some of its records
         #[arg(long)]
         accept_loss: bool,
+        /// Let the leaders that wait after a recovery adopt the uploads that they have found, and their deletions
+        #[arg(long)]
+        adopt_uploads: bool,
         #[command(flatten)]
         dry_run: DryRun,
         /// Skip the confirmation prompt; a script must pass this flag
@@ -101,10 +104,10 @@ pub(super) async fn run(
         RemoteCommand::Check { topics, data } => {
             check(CheckRemoteRequest { topics, read_data: data }, admin, output, console).await
         }
-        RemoteCommand::Claim { accept_loss, dry_run, yes } => {
+        RemoteCommand::Claim { accept_loss, adopt_uploads, dry_run, yes } => {
             let validate_only = dry_run.is_set();
             console.confirm_always(CLAIM_WARNING, yes || validate_only)?;
-            let request = ClaimRemoteRequest { validate_only, accept_loss };
+            let request = ClaimRemoteRequest { validate_only, accept_loss, adopt_uploads };
             let claimed = admin.call_slow(CLAIM_TIMEOUT, client.claim(request)).await?;
             Ok(render(&claimed, output, |claimed| {
                 let directory = printable(&claimed.directory);

@@ -13,7 +13,7 @@ use super::error::HintedError;
 /// The number rises with each incompatible change to a stored format, including the metadata records and the state
 /// hash. Data is never converted. After the first release, a change must use a feature level instead, so that clusters
 /// can be upgraded.
-pub const DATA_FORMAT: u32 = 15;
+pub const DATA_FORMAT: u32 = 16;
 
 /// The error for a directory or backup that is not in [`DATA_FORMAT`].
 #[derive(Debug, thiserror::Error)]

@@ -33,6 +33,8 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a replica that waits for its turn to search the store checks that the search is still needed.
 const SEARCH_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
+const IGNORED: &str = "it has ignored the request";
+
 /// The reason why a step must be repeated.
 #[derive(Debug, thiserror::Error)]
 enum StepError {
@@ -46,7 +48,7 @@ enum StepError {
     Stopping,
     #[error("the store has a segment list of leader epoch {0}, which the metadata has not reached")]
     LaterEpoch(LeaderEpoch),
-    #[error("the controller has not recorded the segment list: {0}")]
+    #[error("the controller has not recorded the change of the remote log: {0}")]
     NotCommitted(String),
 }
 
@@ -122,6 +124,7 @@ impl Restart {
 
     fn publish(&self, work: RestartWork) {
         let task = match work.step {
+            RestartStep::RepeatDeletion(_) => "repeating a deletion that the metadata has lost",
             RestartStep::Adopt => "looking for a newer segment list",
             RestartStep::Reset(_) => "restarting its log",
             RestartStep::Restore(_) => "loading the state of its producers",
@@ -150,8 +153,9 @@ impl Restart {
                 }
                 Ok(self.on_worker(move |broker, partition| broker.reset_log(partition, at, epoch)).await?)
             }
+            (RestartStep::RepeatDeletion(start), Some(epoch)) => self.repeat_deletion(start, epoch).await,
             (RestartStep::Adopt, Some(epoch)) => self.adopt(work.remote, epoch).await,
-            (RestartStep::Reset(_) | RestartStep::Adopt, None) => {
+            (RestartStep::Reset(_) | RestartStep::RepeatDeletion(_) | RestartStep::Adopt, None) => {
                 unreachable!("a follower should only have to restore its state")
             }
         }
@@ -168,6 +172,33 @@ impl Restart {
         let start = Arc::new(self.read_store(load).await?);
         self.loaded = Some(Arc::clone(&start));
         Ok(start)
+    }
+
+    async fn repeat_deletion(&self, start: Offset, leader_epoch: LeaderEpoch) -> Result<(), StepError> {
+        let recorded = self.commit(RemoteAction::AdvanceStart(start), leader_epoch).await?;
+        if recorded.is_none_or(|log| log.start < start) {
+            return Err(StepError::NotCommitted(IGNORED.to_owned()));
+        }
+        info!(
+            event = "remote.deletion_repeated",
+            topic = %self.partition.name,
+            partition = %self.partition.index,
+            %start,
+            "moved a partition's start to where it was before the metadata was lost"
+        );
+        Ok(())
+    }
+
+    /// Submits a change, and returns the remote log that the metadata has afterwards.
+    async fn commit(&self, action: RemoteAction, leader_epoch: LeaderEpoch) -> Result<Option<RemoteLog>, StepError> {
+        let topic = self.partition.topic;
+        let index = self.partition.index;
+        let changes = vec![RemoteLogChange { topic, index, leader_epoch, action }];
+        let command = Command::Remote(RemoteCommand::ChangeRemoteLogs { node: self.broker.node(), changes });
+        let origin = broker_origin("AdoptRemoteLog");
+        let submitted = self.broker.submit(&command, &origin, COMMIT_TIMEOUT).await;
+        submitted.map_err(|error| StepError::NotCommitted(error.to_string()))?;
+        Ok(self.broker.image().remote().log(topic, index))
     }
 
     /// Commits the segment list that the recovered metadata has lost, drops one that was deleted since, or confirms it.
@@ -195,23 +226,15 @@ impl Restart {
             RecoveredList::Unchanged => RemoteAction::Confirm,
         };
 
-        let topic = self.partition.topic;
-        let index = self.partition.index;
-        let changes = vec![RemoteLogChange { topic, index, leader_epoch, action }];
-        let command = Command::Remote(RemoteCommand::ChangeRemoteLogs { node: self.broker.node(), changes });
-        let origin = broker_origin("AdoptRemoteLog");
-        let submitted = self.broker.submit(&command, &origin, COMMIT_TIMEOUT).await;
-        submitted.map_err(|error| StepError::NotCommitted(error.to_string()))?;
-
-        let recorded = self.broker.image().remote().log(topic, index);
+        let recorded = self.commit(action, leader_epoch).await?;
         if recorded.is_some_and(|log| log.is_recovered) {
-            return Err(StepError::NotCommitted("it has ignored the request".to_owned()));
+            return Err(StepError::NotCommitted(IGNORED.to_owned()));
         }
         if let RemoteAction::Commit { start, segments: None, .. } = action {
             warn!(
                 event = "remote.list_dropped",
                 topic = %self.partition.name,
-                partition = %index,
+                partition = %self.partition.index,
                 %start,
                 "gave up the remote records that the recovered metadata named, because the store no longer has them"
             );
@@ -219,7 +242,7 @@ impl Restart {
             info!(
                 event = "remote.list_adopted",
                 topic = %self.partition.name,
-                partition = %index,
+                partition = %self.partition.index,
                 %version,
                 "adopted a segment list from the remote store that the recovered metadata did not have"
             );

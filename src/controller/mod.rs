@@ -350,6 +350,8 @@ pub enum RemoteCommand {
         token: u64,
         /// Whether the node has written a takeover with this number (T8).
         has_takeover: bool,
+        /// Whether the operator has declared that the earlier segment lists are this cluster's (T6).
+        adopts_uploads: bool,
     },
     /// Creates a topic from a backup, with its id and remote logs. Repeating the command changes nothing.
     RestoreRemoteTopic {
@@ -581,8 +583,8 @@ fn dispatch_remote(draft: &mut Draft<'_>, command: &RemoteCommand) -> Result<(),
             remote_store::vouch(draft, (*node, *epoch), (*other, *other_epoch));
         }
         RemoteCommand::ForgetRemoteTopics { topics } => remote_store::forget_topics(draft, topics),
-        RemoteCommand::TakeRemoteStore { node, number, token, has_takeover } => {
-            remote_store::take(draft, *node, *number, *token, *has_takeover);
+        RemoteCommand::TakeRemoteStore { node, number, token, has_takeover, adopts_uploads } => {
+            remote_store::take(draft, *node, *number, *token, *has_takeover, *adopts_uploads);
         }
         RemoteCommand::RestoreRemoteTopic { name, id, configs, partitions } => {
             remote::restore_topic(draft, name, *id, configs, partitions)?;

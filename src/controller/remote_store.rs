@@ -104,14 +104,22 @@ pub(super) fn report_reader(draft: &mut Draft<'_>, node: NodeId, claim: Claim, i
     }
 }
 
-pub(super) fn take(draft: &mut Draft<'_>, node: NodeId, number: u64, token: u64, has_takeover: bool) {
+pub(super) fn take(
+    draft: &mut Draft<'_>,
+    node: NodeId,
+    number: u64,
+    token: u64,
+    has_takeover: bool,
+    adopts_uploads: bool,
+) {
     let index = draft.env.index;
     if has_url(draft, node) {
         let known_brokers = find_running(draft, node);
         change_store(draft, |store| {
             let next = store.taken(node, number, token, index)?;
             let taken_over_at = if has_takeover { number } else { next.taken_over_at };
-            Some(RemoteStore { known_brokers, taken_over_at, ..next })
+            let accepted_before = if adopts_uploads { number } else { next.accepted_before };
+            Some(RemoteStore { known_brokers, taken_over_at, accepted_before, ..next })
         });
     }
 }

@@ -150,6 +150,9 @@ pub struct RemoteStore {
     /// The number of the last claim that came with a takeover, or 0. A backup from before that claim may have been
     /// written by another copy of the cluster.
     pub taken_over_at: u64,
+    /// The number of the last claim with which an operator has accepted the earlier segment lists, or 0. Leaders that
+    /// search after a recovery adopt those, even if they delete records or are disputed (T6).
+    pub accepted_before: u64,
     /// Whether the directory is foreign because this cluster has lost a round or has started from copied files. A
     /// recovery alone also makes it foreign, but does not show that a second copy has run.
     pub is_forked: bool,
@@ -166,7 +169,7 @@ impl RemoteStore {
         let digest = digest.pair(self.keeper.0 as u32, flags).word(self.verified_index.0);
         let claims = std::iter::once(self.claim).chain(self.previous_claim).chain(self.inherited_before);
         let digest = claims.fold(digest, |digest, it| digest.word(it.number).word(it.token).word(it.index.0));
-        let digest = digest.word(self.taken_over_at).word(self.readers.len() as u64);
+        let digest = digest.word(self.taken_over_at).word(self.accepted_before).word(self.readers.len() as u64);
         self.readers.iter().chain(&self.known_brokers).fold(digest, |digest, node| digest.word(node.0 as u64))
     }
 }

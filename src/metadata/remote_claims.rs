@@ -45,6 +45,7 @@ impl RemoteStore {
             known_brokers: BTreeSet::new(),
             inherited_before: None,
             taken_over_at: 0,
+            accepted_before: 0,
             is_forked: false,
         }
     }
@@ -102,9 +103,10 @@ impl RemoteStore {
         })
     }
 
-    /// Leaves the directory to the cluster of which this one may be a copy, until an operator claims it.
+    /// Leaves the directory to the cluster of which this one may be a copy, until an operator claims it. A
+    /// frozen copy can write a list with an old claim at any time, so an earlier acceptance of lists no longer counts.
     pub(crate) fn surrendered(&self) -> Self {
-        Self { ownership: Ownership::Foreign, is_claim_verified: true, ..self.clone() }
+        Self { ownership: Ownership::Foreign, is_claim_verified: true, accepted_before: 0, ..self.clone() }
     }
 
     /// Returns whether `node` may have no proof of continuity, while the store may lack the fork marker for that (T8).

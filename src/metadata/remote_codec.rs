@@ -60,6 +60,7 @@ fn encode_store(store: &RemoteStore) -> proto::RemoteStore {
         known_brokers: store.known_brokers.iter().map(|node| node.0).collect(),
         inherited_before: store.inherited_before.map(encode_claim),
         taken_over_at: store.taken_over_at,
+        accepted_before: store.accepted_before,
         is_forked: store.is_forked,
     }
 }
@@ -77,6 +78,7 @@ fn decode_store(it: proto::RemoteStore) -> Result<RemoteStore, MalformedRecord> 
         known_brokers: it.known_brokers.into_iter().map(NodeId).collect(),
         inherited_before: it.inherited_before.map(decode_claim),
         taken_over_at: it.taken_over_at,
+        accepted_before: it.accepted_before,
         is_forked: it.is_forked,
     })
 }

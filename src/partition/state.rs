@@ -98,6 +98,9 @@ pub(super) struct PartitionInner {
     /// Whether a consumer may be waiting for records while this replica is a follower.
     pub(super) has_follower_readers: bool,
     pub(super) maintenance: MaintenanceState,
+    /// The start of the remote log, as far as this replica has seen it move. The checkpoint saves it, so it survives
+    /// the loss of the metadata (T6). It is 0 while there is no remote log.
+    pub(super) remote_start: Offset,
     pub(super) tiering: TieringState,
     /// Set when a write fails for lack of disk space. A follower does not reopen its stream until space is freed.
     pub(super) is_disk_full: bool,
@@ -270,6 +273,7 @@ impl Partition {
             txn_watches: Watches::default(),
             has_follower_readers: false,
             maintenance: MaintenanceState::default(),
+            remote_start: Offset(0),
             tiering: TieringState::default(),
             is_disk_full: false,
             follow_after: Millis(0),

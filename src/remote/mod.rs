@@ -55,9 +55,13 @@
 //!   records agree with those of the local log and of the current list, where they have the same offset in the same
 //!   epoch. A compacted topic adopts no list whose offsets are all in the local log.
 //!
-//!   If two lists disagree and the local log confirms neither or both, the leader waits. It also waits instead of
-//!   adopting a disputed list (T8), unless the local log has the list's last batch and the list deletes no records.
-//!   A cluster without proof of continuity may be a clone, so its lists are disputed even if no conflict was noticed.
+//!   Every replica saves the start in its checkpoint, and that leader commits its saved start before the search. Only
+//!   an operator can let a list raise the start further, because a copy of the cluster may have written it (T8).
+//!
+//!   The leader also waits for an operator instead of adopting a disputed list (T8), unless the local log has its last
+//!   batch. A cluster without proof of continuity may be a clone, so its lists are disputed even if no conflict was
+//!   noticed. In both cases, a claim that *accepts* the earlier lists ends the wait. If two lists disagree and the
+//!   local log confirms neither or both, the leader waits until one is removed.
 //! - **T7.** The cluster's directory has a random name and a marker, which one broker writes before the metadata
 //!   records the name. A node writes or deletes only while it sees the marker and the cluster's latest claim, and a
 //!   leader looks again between an upload and its commit.
@@ -89,9 +93,9 @@
 //!   from before that claim, unless the cluster did not know the topic or had yet to look for the partition's lists.
 //!
 //!   A cluster that has lost a round or has started from copied files writes a *fork marker* before its notice. A
-//!   notice alone proves no fork, because every recovered cluster leaves one. Only an operator deletes the marker.
-//!   While it exists, a list is *disputed* if no takeover decides about it, and if it was written before the first
-//!   claim that an operator made after the fork.
+//!   notice alone proves no fork, because every recovered cluster leaves one. While the marker exists, a list is
+//!   *disputed* if no takeover decides about it, and if it was written before the first claim that an operator made
+//!   after the fork.
 //!
 //!   A claim without continuity is preceded by a fork marker too, and a broker without the proof writes no list until
 //!   such a claim is verified. That marker disputes nothing if the metadata knows the claim as its own. The keeper

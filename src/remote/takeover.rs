@@ -57,6 +57,8 @@ impl Bucket {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ListVerdict {
     Allowed,
+    /// An operator has declared that the list is this cluster's.
+    Accepted,
     /// An operator has given the list up.
     Rejected,
     /// The fork marker with this key shows that either of two copies may have written the list.
@@ -70,6 +72,8 @@ pub struct Takeovers {
     effective: Vec<(u64, u64, Option<proto::Takeover>)>,
     /// The number and the key of the newest fork marker that counts.
     newest_fork: Option<(u64, String)>,
+    /// See [`RemoteStore::accepted_before`].
+    accepted_before: u64,
 }
 
 impl Takeovers {
@@ -86,6 +90,7 @@ impl Takeovers {
         Self {
             effective: effective.map(|(number, token)| (*number, *token, None)).collect(),
             newest_fork: lost.max(unproven),
+            accepted_before: store.map_or(0, |store| store.accepted_before),
         }
     }
 
@@ -109,8 +114,12 @@ impl Takeovers {
             };
             let takeover = loaded.insert(takeover);
             if takeover.topics.contains(&name.topic_id) && !takeover.undecided.contains(&partition) {
-                return Ok(if takeover.kept.contains(&name) { ListVerdict::Allowed } else { ListVerdict::Rejected });
+                return Ok(if takeover.kept.contains(&name) { ListVerdict::Accepted } else { ListVerdict::Rejected });
             }
+        }
+
+        if list.claim < self.accepted_before {
+            return Ok(ListVerdict::Accepted);
         }
 
         // Only the copy that an operator has chosen writes lists in a later generation.

@@ -52,6 +52,7 @@ fn store_state() -> RemoteStore {
         known_brokers: BTreeSet::new(),
         inherited_before: None,
         taken_over_at: 0,
+        accepted_before: 0,
         is_forked: false,
     }
 }

@@ -22,7 +22,7 @@ use crate::grpc::{ResponseStream, join_hints, node_unavailable};
 use crate::metadata::remote::RemoteStore;
 use crate::remote::RemoteAccess;
 use crate::server::http_auth::{Caller, Limiter};
-use crate::server::remote::{OperationError, take_store, validate_take};
+use crate::server::remote::{OperationError, TakeOptions, take_store, validate_take};
 
 /// Requests for the status that an admin port serves at once. Each holds the figures of every tiered partition.
 const MAX_STATUS_READERS: usize = 16;
@@ -93,7 +93,7 @@ impl RemoteStorage for RemoteStorageService {
     }
 
     async fn claim(&self, request: Request<ClaimRemoteRequest>) -> Result<Response<ClaimedRemote>, Status> {
-        let ClaimRemoteRequest { validate_only, accept_loss } = request.into_inner();
+        let ClaimRemoteRequest { validate_only, accept_loss, adopt_uploads } = request.into_inner();
         let (access, store) = self.find_store()?;
         let broker = self.node.broker()?.clone();
         let busy = |_| Status::failed_precondition("this node is already claiming the directory");
@@ -103,7 +103,8 @@ impl RemoteStorage for RemoteStorageService {
             if validate_only {
                 Box::pin(validate_take(&broker, accept_loss)).await
             } else {
-                Box::pin(take_store(&broker, accept_loss)).await
+                let options = TakeOptions { accepts_loss: accept_loss, adopts_uploads: adopt_uploads };
+                Box::pin(take_store(&broker, options)).await
             }
         };
         let claimed = access.run(claim).await.ok_or_else(|| node_unavailable("this node is stopping"))?;

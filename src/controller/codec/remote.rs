@@ -46,12 +46,13 @@ pub(super) fn encode_command(command: &RemoteCommand) -> proto::RemoteCommand {
         RemoteCommand::ForgetRemoteTopics { topics } => {
             Action::ForgetTopics(RemoteTopics { topic_ids: encode_topic_ids(topics) })
         }
-        RemoteCommand::TakeRemoteStore { node, number, token, has_takeover } => {
+        RemoteCommand::TakeRemoteStore { node, number, token, has_takeover, adopts_uploads } => {
             Action::TakeStore(proto::TakeRemoteStore {
                 node_id: node.0,
                 number: *number,
                 token: *token,
                 has_takeover: *has_takeover,
+                adopts_uploads: *adopts_uploads,
             })
         }
         RemoteCommand::RestoreRemoteTopic { name, id, configs, partitions } => {
@@ -103,6 +104,7 @@ pub(super) fn decode_command(command: proto::RemoteCommand) -> Result<RemoteComm
             number: it.number,
             token: it.token,
             has_takeover: it.has_takeover,
+            adopts_uploads: it.adopts_uploads,
         },
         Action::SkipSchemaIds(token) => RemoteCommand::SkipSchemaIds { token },
         Action::RestoreTopic(it) => RemoteCommand::RestoreRemoteTopic {

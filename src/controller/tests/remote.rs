@@ -315,7 +315,13 @@ fn claims_and_readers_ignore_late_and_repeated_commands() {
     assert_eq!(site.store().readers.len(), 0);
 
     let take = |node, number| {
-        Command::Remote(RemoteCommand::TakeRemoteStore { node: NodeId(node), number, token: 9, has_takeover: false })
+        Command::Remote(RemoteCommand::TakeRemoteStore {
+            node: NodeId(node),
+            number,
+            token: 9,
+            has_takeover: false,
+            adopts_uploads: false,
+        })
     };
     site.ignore(&take(1, second.number));
     site.ignore(&take(3, 6));
@@ -453,6 +459,7 @@ fn a_clone_keeps_what_it_has_inherited_until_an_operator_claims() {
         number: 100,
         token: 9,
         has_takeover: true,
+        adopts_uploads: false,
     }));
     assert_eq!(site.store().taken_over_at, 100, "the directory was not foreign, but a takeover was written");
     assert!(site.renew(1));

@@ -4,8 +4,8 @@
 //! committed in the partition (T3), and its objects were written before it (T1).
 //!
 //! The exception is a list of another copy of the cluster. It is passed over if its records disagree with this
-//! cluster's (T6), or if a takeover rejects it (T8). If two copies have run and nothing shows which one wrote it, the
-//! search fails.
+//! cluster's (T6), or if a takeover rejects it (T8). The search fails, and so waits for an operator, if the list would
+//! delete records, or if two copies have run and nothing shows which one wrote it.
 
 use std::sync::Arc;
 
@@ -173,14 +173,31 @@ async fn choose_list(
         best = Some(Candidate { list, segments, local, verdict });
     }
 
-    // Both copies use the same epochs, so only a local log with the same records shows that the list does no harm.
-    if let Some(Candidate { list, segments, local, verdict: ListVerdict::Disputed(fork) }) = &best {
-        let start = history.remote.map_or(history.start, |remote| remote.start);
-        if list.start > start || !local.confirms(segments.end.plus(-1)) {
-            return Err(describe_dispute(key, list, fork));
+    let Some(best) = best else { return Ok(None) };
+    check_harmless(key, &best, history)?;
+    Ok(Some((best.list, best.segments)))
+}
+
+/// Fails if adopting a list could do harm, in case another copy of the cluster has written it (T6).
+fn check_harmless(key: PartitionKey, candidate: &Candidate, history: &LogHistory) -> Result<(), RemoteError> {
+    let Candidate { list, segments, local, verdict } = candidate;
+    let start = history.remote.map_or(history.start, |remote| remote.start);
+    let harm = match verdict {
+        ListVerdict::Accepted => return Ok(()),
+        // A copy that has run for less than a round leaves no fork marker, so this applies to every list.
+        _ if list.start > start => format!("deletes the records from offset {start} to {}", list.start),
+        // Both copies use the same epochs, so only a local log with the same records shows that they are this one's.
+        ListVerdict::Disputed(fork) if !local.confirms(segments.end.plus(-1)) => {
+            format!("has records that the leader's log lacks, while {fork} shows that a copy may have run")
         }
-    }
-    Ok(best.map(|best| (best.list, best.segments)))
+        _ => return Ok(()),
+    };
+    let list = object_key(key, list.version, ObjectKind::List);
+    Err(RemoteError::Unavailable(format!(
+        "nothing shows that this cluster has written {list}, which {harm}; if a copy of the cluster has run, stop it \
+         and move its .list objects of all partitions out of the store; if the remaining ones are this cluster's, run \
+         `dohle remote claim --adopt-uploads`"
+    )))
 }
 
 /// Returns the list that the metadata names, if it is intact and the sorted `objects` have a newer one.
@@ -204,15 +221,6 @@ fn describe_tie(key: PartitionKey, first: &SegmentList, second: &SegmentList, of
     RemoteError::Unavailable(format!(
         "{first} and {second} have different records at offset {offset}, so two copies of the cluster have written \
          them; stop the copy that you do not want, and move the .list objects that it has written out of the store"
-    ))
-}
-
-fn describe_dispute(key: PartitionKey, list: &SegmentList, fork: &str) -> RemoteError {
-    let list = object_key(key, list.version, ObjectKind::List);
-    RemoteError::Unavailable(format!(
-        "two copies of the cluster may have run, and either may have written {list}; stop the copy that you do not \
-         want, and move its .list objects of all partitions out of the store; if the remaining ones are this \
-         cluster's, as after a full restart, delete {fork} to adopt them"
     ))
 }
 
@@ -286,7 +294,7 @@ mod tests {
     use crate::base::clock::WallMillis;
     use crate::base::ids::{MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid};
     use crate::base::object_store::tests::MemoryStore;
-    use crate::metadata::remote::{Checksum, RemoteRecord};
+    use crate::metadata::remote::{Checksum, RemoteRecord, RemoteStore};
     use crate::metadata::{Image, MetadataRecord};
     use crate::record::{Batch, BatchBuilder, BatchHeader};
     use crate::remote::{GENERATION_SIZE, RemoteSegment, SegmentWriter, claim_key, fork_key};
@@ -393,7 +401,7 @@ mod tests {
 
             let objects = bucket.list_partition(key).await.unwrap();
             let chosen =
-                choose_list(&bucket, key, objects, Takeovers::default(), &history(0, 0, &[]), &batches(""), false)
+                choose_list(&bucket, key, objects, Takeovers::default(), &history(20, 20, &[]), &batches(""), false)
                     .await;
             let adopted = chosen.ok().map(|found| found.map(|(list, _)| list));
             assert_eq!(adopted, is_passed_over.then(|| Some(list())), "index {index}");
@@ -432,7 +440,7 @@ mod tests {
     async fn adopt(bucket: &Bucket) -> Result<Option<u64>, RemoteError> {
         let objects = bucket.list_partition(KEY).await?;
         let takeovers = Takeovers::of(&bucket.read_owner().await?, None);
-        let chosen = choose_list(bucket, KEY, objects, takeovers, &history(0, 0, &[]), &batches(""), false).await?;
+        let chosen = choose_list(bucket, KEY, objects, takeovers, &history(20, 20, &[]), &batches(""), false).await?;
         Ok(chosen.map(|(list, _)| list.version.index.0))
     }
 
@@ -484,6 +492,32 @@ mod tests {
         assert_eq!(adopt(&bucket).await, Ok(Some(7)), "a takeover has kept the list");
         write_list(&bucket, 8, 2 * GENERATION_SIZE).await;
         assert_eq!(adopt(&bucket).await, Ok(Some(8)), "the chosen copy has uploaded again");
+    }
+
+    #[tokio::test]
+    async fn a_list_that_deletes_records_is_adopted_only_if_an_operator_has_accepted_it() {
+        // The list starts at offset 20, and has claim 3. The store has no fork marker.
+        let bucket = Bucket::new(Arc::new(MemoryStore::default()), "cluster", Arc::default());
+        write_list(&bucket, 7, 3).await;
+        let store = RemoteStore::created(NodeId(1), "cluster", 1, MetadataIndex(1));
+        let accepting = |accepted_before| RemoteStore { accepted_before, ..store.clone() };
+        for (case, start, store, is_adopted) in [
+            ("the metadata has the same start", 20, accepting(0), true),
+            ("the metadata has an earlier start", 19, accepting(0), false),
+            ("the operator has accepted the list", 0, accepting(4), true),
+            ("the list is newer than the acceptance", 0, accepting(3), false),
+            ("another recovery has followed", 0, accepting(4).surrendered(), false),
+        ] {
+            // Local retention may have moved the local start, so that proves no deletion.
+            let remote = Some(RemoteLog { start: Offset(start), ..RemoteLog::UNKNOWN });
+            let log = LogHistory { remote, ..history(100, 100, &[]) };
+            let objects = bucket.list_partition(KEY).await.unwrap();
+            let takeovers = Takeovers::of(&bucket.read_owner().await.unwrap(), Some(&store));
+            match choose_list(&bucket, KEY, objects, takeovers, &log, &batches(""), false).await {
+                Ok(chosen) => assert!(is_adopted && chosen.is_some(), "{case}"),
+                Err(error) => assert!(!is_adopted && error.to_string().contains("--adopt-uploads"), "{case}: {error}"),
+            }
+        }
     }
 
     #[test]

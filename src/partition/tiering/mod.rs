@@ -65,12 +65,31 @@ impl Partition {
         self.lock().remote
     }
 
+    /// Returns the start of the remote log that the checkpoint must save (T6).
+    pub fn remote_start(&self) -> Offset {
+        self.lock().remote_start
+    }
+
+    /// Gives a replica that has just been opened the [`Self::remote_start`] from its checkpoint.
+    pub(crate) fn recall_remote_start(&self, start: Offset) {
+        self.lock().remote_start = start;
+    }
+
     /// Takes the remote log from the metadata. Call this before applying a role from the same image, so that a new
     /// leader knows every upload that its predecessors have committed (T6).
     pub fn update_remote_log(self: &Arc<Self>, image: &Image) {
         let remote = image.remote().live_log(self.topic, self.index);
-        if remote == self.remote_log() {
-            return;
+        {
+            let mut state = self.lock();
+            state.remote_start = match remote {
+                // Recovered metadata can lack deletions that this replica has seen.
+                Some(remote) if remote.is_recovered => state.remote_start.max(remote.start),
+                Some(remote) => remote.start,
+                None => Offset(0),
+            };
+            if state.remote == remote {
+                return;
+            }
         }
         self.with_state(|state, effects| {
             state.remote = remote;

@@ -263,7 +263,7 @@ recorded! {
     "Mirrors/Promote" => PromoteMirrorRequest describe_promotion(call, &request);
     "Mirrors/Demote" => DemoteTopicsRequest
         call.add_list(&mirror(&request.name), request.topics.iter().map(|it| excerpt(&it.topic_id).to_string()));
-    "RemoteStorage/Claim" => ClaimRemoteRequest call.add(&cluster(), "");
+    "RemoteStorage/Claim" => ClaimRemoteRequest call.add(&cluster(), &json(&request));
     "Users/Create" | "Users/SetPassword" => UserCredentials call.add(&resource_name("USER", &request.name), "");
     "Users/Delete" => DeleteUserRequest call.add(&resource_name("USER", &request.name), "");
     "Acls/Create" | "Acls/Delete" => AclList describe_acls(call, &request);

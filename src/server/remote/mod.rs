@@ -31,4 +31,4 @@ pub use keeper::{KeeperStatus, RemoteService};
 pub(crate) use lost_objects::check_stray_objects;
 pub use restore::restore_cluster;
 pub(crate) use restore::{RestoreAudit, restore_audited};
-pub use round::{take_store, validate_take};
+pub use round::{TakeOptions, take_store, validate_take};

@@ -212,6 +212,15 @@ struct PlannedTake {
     takeover: Option<Arc<Image>>,
 }
 
+/// What an operator has decided about the uploads that the metadata lacks.
+#[derive(Clone, Copy, Debug)]
+pub struct TakeOptions {
+    /// Gives up the uploads for which no leader is looking.
+    pub accepts_loss: bool,
+    /// Lets the leaders that are looking for uploads after a recovery adopt what they find (T6).
+    pub adopts_uploads: bool,
+}
+
 /// Makes the checks of [`take_store`], and changes nothing.
 pub async fn validate_take(broker: &Broker, accepts_loss: bool) -> Result<(), OperationError> {
     plan_take(broker, accepts_loss).await.map(drop)
@@ -245,7 +254,9 @@ async fn plan_take(broker: &Broker, accepts_loss: bool) -> Result<PlannedTake, O
 /// Makes this cluster the sole owner of its directory, on an operator's word that no other cluster needs it (T8). The
 /// cluster then deletes unused objects even if it has inherited them. The function also replaces a marker or claims
 /// that were deleted. It may be repeated after any failure.
-pub async fn take_store(broker: &Broker, accepts_loss: bool) -> Result<(), OperationError> {
+pub async fn take_store(broker: &Broker, options: TakeOptions) -> Result<(), OperationError> {
+    let TakeOptions { accepts_loss, adopts_uploads } = options;
+
     // Compete for the next number first. If this cluster wins it, no existing copy can win before the claim below. If
     // it loses, the controller knows that the directory was foreign, so the other cluster's backup is not trusted.
     let is_foreign = find_store(&broker.image())?.ownership == Ownership::Foreign;
@@ -269,9 +280,12 @@ pub async fn take_store(broker: &Broker, accepts_loss: bool) -> Result<(), Opera
     if let Some(image) = takeover {
         Box::pin(bucket.write_takeover(number, token, &image)).await?;
     }
-    let command = Command::Remote(RemoteCommand::TakeRemoteStore { node: broker.node(), number, token, has_takeover });
-    submit(broker, &command, "TakeRemoteStore").await?;
-    warn!(event = "remote.store_claimed", number, "an operator claimed the directory in the store for this cluster");
+    let take = RemoteCommand::TakeRemoteStore { node: broker.node(), number, token, has_takeover, adopts_uploads };
+    submit(broker, &Command::Remote(take), "TakeRemoteStore").await?;
+    warn!(
+        event = "remote.store_claimed",
+        number, adopts_uploads, "an operator claimed the directory in the store for this cluster"
+    );
     Box::pin(run_round(broker, &bucket, None)).await?.check()?;
 
     let has_won = broker.image().remote().store().is_some_and(|store| {

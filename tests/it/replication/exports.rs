@@ -97,6 +97,7 @@ impl Leader {
             known_brokers: BTreeSet::new(),
             inherited_before: None,
             taken_over_at: 0,
+            accepted_before: 0,
             is_forked: false,
         };
         let image = with_records(&Image::default(), &[MetadataRecord::Remote(RemoteRecord::StoreSet(Arc::new(state)))]);

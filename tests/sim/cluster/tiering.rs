@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use dohle::broker::Broker;
 use dohle::metadata::remote::Ownership;
-use dohle::server::remote::take_store;
+use dohle::server::remote::{TakeOptions, take_store};
 use tokio::time::sleep;
 
 use super::groups::Positions;
@@ -128,29 +128,15 @@ pub async fn claim_when_needed(cluster: &Cluster, host: &NodeHost, broker: &Brok
         // The nodes take turns, because a claim cancels one that is still in progress.
         sleep(Duration::from_millis(1_000 + 700 * host.index as u64)).await;
         let Some(store) = broker.image().remote().store().cloned() else { continue };
-        if cluster.replaced_metadata().is_some() {
-            Box::pin(delete_fork_markers(cluster, broker)).await;
-        }
         let is_recovered = store.ownership != Ownership::Sole && cluster.replaced_metadata().is_some();
 
         // A cluster that keeps inherited objects works normally, so it meets the remaining faults in that state.
         let has_inherited = store.ownership == Ownership::Sole && store.inherited_before.is_some();
         if is_recovered || (has_inherited && cluster.phase() != Phase::Faults) {
-            let result = Box::pin(take_store(broker, is_recovered)).await;
+            // The operator knows that no clone has run, so every upload is this cluster's.
+            let options = TakeOptions { accepts_loss: is_recovered, adopts_uploads: is_recovered };
+            let result = Box::pin(take_store(broker, options)).await;
             cluster.trace.with_source(host.name).event(format_args!("claimed the store: {result:?}"));
         }
-    }
-}
-
-/// Ends the wait of the leaders for lists from after a full restart that the recovered metadata does not know. The
-/// operator knows that no clone has run.
-async fn delete_fork_markers(cluster: &Cluster, broker: &Broker) {
-    let Some(store) = &cluster.store else { return };
-    let Some(bucket) = broker.remote().and_then(|access| access.bucket().ok()) else { return };
-    let directory = format!("{}/", bucket.directory());
-    let markers = store.objects(&format!("{directory}owner/fork-unproven-"));
-    let keys: Vec<String> = markers.keys().filter_map(|key| key.strip_prefix(&directory)).map(str::to_owned).collect();
-    if !keys.is_empty() {
-        drop(bucket.delete(&keys).await); // the next turn repeats a deletion that has failed
     }
 }

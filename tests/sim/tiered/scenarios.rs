@@ -248,6 +248,10 @@ pub fn old_metadata_is_restored(cluster: &mut TestCluster<'_>, storage: &Storage
     let metadata = StoredMetadata { image: Image::clone(&cluster.image()), ..StoredMetadata::default() };
     let backup = Backup { cluster: cluster.hosts.all[0].identity().ok_or("node 1 has stopped")?, metadata };
     write_and_tier(cluster)?;
+
+    // The pause lets every replica write a checkpoint. The deletion must then survive without an operator.
+    delete_records(cluster)?;
+    cluster.hosts.advance(Duration::from_secs(10))?;
     wait_until_swept(cluster, storage)?;
 
     // The end of the cluster may interrupt the upload of these records.

@@ -20,7 +20,7 @@ use dohle::kafka_wire::{ErrorCode, Text};
 use dohle::metadata::Image;
 use dohle::metadata::configs::ConfigScope;
 use dohle::metadata::remote::{Ownership, RemoteLog};
-use dohle::server::remote::take_store;
+use dohle::server::remote::{TakeOptions, take_store};
 use tokio::sync::oneshot;
 
 use super::Storage;
@@ -278,7 +278,8 @@ pub fn claim_store(cluster: &mut TestCluster<'_>) -> Outcome {
 pub fn run_claim(cluster: &mut TestCluster<'_>, accepts_loss: bool) -> Outcome {
     let host = Arc::clone(&cluster.hosts.all[cluster.random_below(cluster.size)]);
     run_on_node(cluster, &host, "claim the store", move |broker: Broker| async move {
-        Box::pin(take_store(&broker, accepts_loss)).await.map_err(|error| error.to_string())
+        let options = TakeOptions { accepts_loss, adopts_uploads: false };
+        Box::pin(take_store(&broker, options)).await.map_err(|error| error.to_string())
     })?;
     cluster.wait_for("the cluster is the sole owner", |image| has_ownership(image, Ownership::Sole))
 }

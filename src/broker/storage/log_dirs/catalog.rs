@@ -82,6 +82,8 @@ pub(super) struct SavedOffsets {
     pub recovery_point: Offset,
     pub high_watermark: Offset,
     pub cleaned_to: Offset,
+    /// The start of a tiered partition, which the log's own files do not show.
+    pub remote_start: Offset,
     pub txn_indexes: TxnIndexCount,
 }
 
@@ -90,7 +92,8 @@ impl SavedOffsets {
     pub fn of(partition: &Partition) -> Self {
         let [high_watermark, recovery_point, log_start, cleaned_to] = partition.checkpoint();
         let txn_indexes = partition.count_txn_indexes(log_start..recovery_point);
-        Self { log_start, recovery_point, high_watermark, cleaned_to, txn_indexes }
+        let remote_start = partition.remote_start();
+        Self { log_start, recovery_point, high_watermark, cleaned_to, remote_start, txn_indexes }
     }
 }
 

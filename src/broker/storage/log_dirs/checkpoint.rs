@@ -4,7 +4,7 @@
 //! cluster <identity>
 //! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash>
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
-//!     <high watermark> <cleaned to> <aborts in sealed segments> <aborts in the last segment>
+//!     <high watermark> <cleaned to> <remote start> <aborts in sealed segments> <aborts in the last segment>
 //!     <origin> <end epoch>/<end offset>/<bytes> [start-unknown]
 //! crc <checksum>
 //! ```
@@ -60,8 +60,9 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
     let name = if entry.name.contains(char::is_whitespace) { "?" } else { &entry.name };
     write!(text, "{name} {partition} {topic} {generation} {} {shutdown}", entry.state.name())?;
 
-    let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, txn_indexes } = entry.offsets;
-    write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to}")?;
+    let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, remote_start, txn_indexes } =
+        entry.offsets;
+    write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to} {remote_start}")?;
     write!(text, " {} {}", txn_indexes.sealed, txn_indexes.in_last)?;
     match entry.origin {
         Some(origin) => write!(text, " {origin}")?,
@@ -125,9 +126,9 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     entry.shutdown = SHUTDOWNS.iter().find(|(_, name)| name == shutdown)?.0;
 
     let offsets: Vec<Offset> = offsets.iter().map(|offset| offset.parse().ok().map(Offset)).collect::<Option<_>>()?;
-    let [log_start, recovery_point, high_watermark, cleaned_to] = offsets[..] else { return None };
+    let [log_start, recovery_point, high_watermark, cleaned_to, remote_start] = offsets[..] else { return None };
     let txn_indexes = TxnIndexCount { sealed: sealed.parse().ok()?, in_last: in_last.parse().ok()? };
-    entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, txn_indexes };
+    entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, remote_start, txn_indexes };
     if *origin != "-" {
         entry.origin = Some(origin.parse().ok()?);
     }
@@ -149,8 +150,9 @@ mod tests {
         let run = RunStamp { cluster: "lab".into(), epoch: BrokerEpoch(9), metadata_index: 12, ..RunStamp::default() };
         let manifest = Manifest::unknown(TopicId(Uuid([7; 16])), PartitionIndex(3));
         let open = Entry::new(manifest, "crc".into(), 0, Place::Top);
+        let offsets = SavedOffsets { recovery_point: Offset(8), high_watermark: Offset(7), ..SavedOffsets::default() };
         let kept = Entry {
-            offsets: SavedOffsets { recovery_point: Offset(8), high_watermark: Offset(7), ..SavedOffsets::default() },
+            offsets: SavedOffsets { remote_start: Offset(3), ..offsets },
             is_start_unknown: true,
             shutdown: LastShutdown::CleanStop,
             origin: Some(BootstrapId(Uuid([1; 16]))),

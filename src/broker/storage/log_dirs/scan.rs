@@ -267,7 +267,9 @@ impl Scan<'_> {
             let high_watermark = log_start;
             let cleaned_to = log_start;
             let txn_indexes = TxnIndexCount::UNKNOWN;
-            entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, txn_indexes };
+            let remote_start = Offset(0);
+            entry.offsets =
+                SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, remote_start, txn_indexes };
             entry.is_start_unknown = recalled.is_none();
             entry.distrust(LogState::Truncated);
         }

@@ -93,6 +93,7 @@ impl Case {
             known_brokers: REPLICAS.into(),
             inherited_before: None,
             taken_over_at: 0,
+            accepted_before: 0,
             is_forked: false,
         };
         let end = local[local.len() - 1];

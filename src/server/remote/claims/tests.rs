@@ -161,6 +161,7 @@ impl Model {
             number,
             token: self.rng.next_u64(),
             has_takeover: false,
+            adopts_uploads: false,
         });
         Request { cluster, directory, step: Step::submit(command) }
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use super::refused_claims::assert_refused;
 use super::store::{Store, file_name};
 use super::topic::{EARLIEST, JOBS, LATEST, LATEST_TIERED, SEGMENT_SETTINGS, TIERED, Topic};
-use super::{SETTINGS, claim, wait_for_problems, wait_for_status};
+use super::{SETTINGS, claim, wait_for_adoption_request, wait_for_problems, wait_for_status};
 use crate::clients::create_topic;
 use crate::clients::findings::run;
 use crate::clients::mirroring::topics::trim;
@@ -179,27 +179,31 @@ fn a_recovery_after_a_conflict_waits_until_the_operator_accepts_a_continuation()
     assert!(topic.try_fetch(0).is_err());
 
     // The clone has uploaded one batch more than the original has.
-    while let Some(marker) = find("fork-") {
-        fs::remove_file(marker).unwrap();
-    }
+    claim(&original, "remote claim --adopt-uploads --yes");
     topic.wait_for_offset(LATEST, cloned_topic.tail());
 }
 
 #[test]
-fn a_recovery_before_any_conflict_does_not_adopt_the_deletions_of_a_clone() {
+fn a_recovery_does_not_adopt_the_deletions_of_a_copy_that_has_left_no_fork_marker() {
     let store = Store::new();
     let Twins { mut original, mut clone, topic, inherited } = Twins::start(&store);
+
+    // The trim passes the remote end, so the clone's list continues nothing, and has records that the original lacks.
     let mut cloned_topic = topic.copy_in(&clone);
-    trim(&clone, JOBS, 10);
     cloned_topic.append(1);
+    trim(&clone, JOBS, cloned_topic.end());
+    cloned_topic.append(2);
     cloned_topic.wait_until_tiered();
     clone.stop(1);
 
-    assert!(store.list().iter().any(|path| file_name(path).starts_with("fork-unproven-")));
+    // A copy that is resumed with its memory, and runs for less than a round, writes no marker.
+    let markers: Vec<PathBuf> = store.list().into_iter().filter(|path| file_name(path).starts_with("fork-")).collect();
+    assert!(!markers.is_empty());
+    markers.iter().for_each(|marker| fs::remove_file(marker).unwrap());
 
     recover(&original);
     original.restart(1);
-    poll_until("a leader is elected", || topic.connect_to_leader().is_some(), |is_elected| *is_elected);
+    wait_for_adoption_request(&original);
     assert!(topic.try_fetch(0).is_err());
 
     for list in store.list_with("list").into_iter().filter(|list| !inherited.contains(list)) {
@@ -306,7 +310,7 @@ fn a_resumed_broker_writes_no_list_before_a_round_has_noticed_the_suspension() {
     topic.wait_for_offset(LATEST_TIERED, topic.tail() - 1);
     let lists = store.list_with("list");
 
-    // The machine is resumed a day later. A recovered original would adopt any list with this trim.
+    // The machine is resumed a day later. A recovered original could not recognize a list that it writes.
     store.age_claims(Duration::from_secs(86_400));
     trim(&cluster, JOBS, 10);
     topic.append(1);

@@ -1,13 +1,15 @@
 //! Tests of remote records whose topic is not tiered according to the metadata, because newer metadata was lost.
 
+use std::fs;
+
 use serde_json::Value;
 
-use super::SETTINGS;
 use super::store::Store;
 use super::topic::{JOBS, SEGMENT_SETTINGS, Topic};
-use super::wait_for_status;
+use super::{SETTINGS, claim, wait_for_adoption_request, wait_for_status};
 use crate::accidents::{CLUSTER_ID, delete_metadata};
 use crate::clients::create_topic;
+use crate::clients::mirroring::topics::trim;
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at, wait_for_output};
 use crate::process::poll_until;
@@ -21,6 +23,13 @@ fn back_up_plain_topic(cluster: &Cluster) -> String {
     backup
 }
 
+fn restore_and_restart(cluster: &mut Cluster, backup: &str) {
+    let data = cluster.data_directory(1).display().to_string();
+    let (code, output) = dohle(cluster, 1, &format!("metadata restore {backup} --data-dir {data} --yes"));
+    assert_eq!(code, Some(0), "{output}");
+    cluster.restart(1);
+}
+
 /// Tiers the topic, restores the backup, and checks that no record is hidden even for a moment.
 fn tier_and_restore(cluster: &mut Cluster, backup: &str) {
     wait_for_output(cluster, 1, &format!("topic alter {JOBS} --config remote.storage.enable=true"), 0, "");
@@ -28,11 +37,7 @@ fn tier_and_restore(cluster: &mut Cluster, backup: &str) {
     topic.append(3);
     topic.wait_until_tiered();
     cluster.stop(1);
-
-    let data = cluster.data_directory(1).display().to_string();
-    let (code, output) = dohle(cluster, 1, &format!("metadata restore {backup} --data-dir {data} --yes"));
-    assert_eq!(code, Some(0), "{output}");
-    cluster.restart(1);
+    restore_and_restart(cluster, backup);
     topic.assert_readable(0..topic.end());
     wait_for_status(cluster, "the directory is foreign", |status| status["ownership"] == "foreign");
     topic.wait_for_start(0);
@@ -59,6 +64,36 @@ fn a_backup_from_before_the_cluster_had_a_store_hides_no_remote_record() {
 }
 
 #[test]
+fn deleted_records_stay_deleted_after_older_metadata_is_restored() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    wait_for_status(&cluster, "the cluster has a directory", |status| status["ownership"] == "sole");
+    let backup = back_up_plain_topic(&cluster);
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} --config remote.storage.enable=true"), 0, "");
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(4);
+    topic.wait_until_tiered();
+
+    // The first trim makes the leader write a shorter list. The second is inside a segment, so no list records it.
+    trim(&cluster, JOBS, 10);
+    store.wait_for_segments(2);
+    trim(&cluster, JOBS, 15);
+    cluster.stop(1);
+    restore_and_restart(&mut cluster, &backup);
+    topic.wait_for_start(15);
+
+    // Without the checkpoint, only the list shows a deletion, and a copy of the cluster could have written it.
+    cluster.stop(1);
+    fs::remove_file(cluster.partition_dir(1, "jobs-0").with_file_name("checkpoint")).unwrap();
+    restore_and_restart(&mut cluster, &backup);
+    wait_for_adoption_request(&cluster);
+    claim(&cluster, "remote claim --yes");
+    wait_for_adoption_request(&cluster);
+    claim(&cluster, "remote claim --adopt-uploads --yes");
+    topic.wait_for_start(10);
+}
+
+#[test]
 fn an_operator_can_end_the_wait_of_a_recovered_topic_for_a_store_that_is_away() {
     let store = Store::new();
     let mut cluster = store.start_node(&[]);
@@ -69,10 +104,7 @@ fn an_operator_can_end_the_wait_of_a_recovered_topic_for_a_store_that_is_away() 
     cluster.stop(1);
 
     store.take_away();
-    let data = cluster.data_directory(1).display().to_string();
-    let (code, output) = dohle(&cluster, 1, &format!("metadata restore {backup} --data-dir {data} --yes"));
-    assert_eq!(code, Some(0), "{output}");
-    cluster.restart(1);
+    restore_and_restart(&mut cluster, &backup);
     poll_until("a leader is elected", || topic.connect_to_leader().is_some(), |is_elected| *is_elected);
     assert!(topic.try_fetch(0).is_err());
 

@@ -61,6 +61,16 @@ fn claim(cluster: &Cluster, command: &str) {
     poll_until("the claim succeeds", || dohle(cluster, 1, command), |(code, _)| *code == Some(0));
 }
 
+/// Waits until a leader asks the operator whether a segment list that would delete records is this cluster's.
+#[track_caller]
+fn wait_for_adoption_request(cluster: &Cluster) {
+    let asks = |(_, text): &(Option<i32>, String)| {
+        let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        words.contains("deletes the records from offset 0") && words.contains("--adopt-uploads")
+    };
+    poll_until("a leader waits for the operator", || dohle(cluster, 1, "status"), asks);
+}
+
 /// Waits until `dohle remote check` reports problems with exactly these files, and returns its report.
 #[track_caller]
 fn wait_for_problems(cluster: &Cluster, options: &str, file_names: &[&str]) -> Value {
