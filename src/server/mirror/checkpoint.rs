@@ -443,8 +443,7 @@ impl Checkpoints {
         let is_wanted = |name: &str| names.contains(name) || is_selected(name) || name == CONSUMER_OFFSETS.name;
         let layout = self.brokers.list_all(cluster, &is_wanted).await?;
         let is_missing = |name: &str| {
-            let is_visible = names.contains(name) || layout.topics.contains_key(name);
-            !is_visible && is_selected(name) && !image.mirrors().was_promoted(mirror.id, name)
+            is_selected(name) && !layout.topics.contains_key(name) && rules::lacks_copy(&image, mirror, &names, name)
         };
         let taken = rules::list_taken(&image, mirror, &scope, &layout);
         let appeared = Box::pin(self.mark_missing_topics(round, &image, taken, &is_missing)).await?;

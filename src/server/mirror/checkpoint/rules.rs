@@ -111,8 +111,8 @@ pub(super) fn list_taken(image: &Image, mirror: &Mirror, scope: &Scope, layout: 
     uncopied.filter(|name| is_taken(image, mirror, name)).map(|name| name.as_str().to_owned()).collect()
 }
 
-/// Returns whether a topic that a reading has listed should have a copy, but is not among the `copied` ones.
-fn lacks_copy(image: &Image, mirror: &Mirror, copied: &BTreeSet<Text>, name: &str) -> bool {
+/// Returns whether a topic that the mirror selects should have a copy, but is not among the `copied` ones.
+pub(super) fn lacks_copy(image: &Image, mirror: &Mirror, copied: &BTreeSet<Text>, name: &str) -> bool {
     name != CONSUMER_OFFSETS.name && !copied.contains(name) && !image.mirrors().was_promoted(mirror.id, name)
 }
 
