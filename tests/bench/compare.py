@@ -76,6 +76,8 @@ def start_cluster(variant, nodes, more_settings=(), launcher=(), kafka_flags="")
         environment = {"KAFKA_SERVER_JVM": f"{KAFKA_JVM} {kafka_flags}", "KAFKA_SERVER_LOG": "warn"}
     else:
         settings.append("dohle.topic.delete.grace.ms=0")
+    if variant not in ("kafka", "baseline"):
+        more_settings = [*more_settings, *args.set]
     if variant in FSYNC_DELAYS_MS:
         settings.append("dohle.durability=fsync")
     if delay := FSYNC_DELAYS_MS.get(variant):
@@ -435,6 +437,7 @@ def describe_conditions():
         "Machine": f"{machine}, Linux {platform.release()}, {file_system}",
         "Commit": output("git", "-C", REPOSITORY, "describe", "--always", "--dirty"),
         "Dohle": describe(args.dohle),
+        **({"Settings of Dohle": ", ".join(f"`{setting}`" for setting in args.set)} if args.set else {}),
         **({"Baseline": describe(args.baseline)} if args.baseline else {}),
         "Kafka": f"{kafka} on {java}, with `{KAFKA_JVM}`" if args.kafka else "Not measured",
         "Settings of both": ", ".join(f"`{setting}`" for setting in SETTINGS),
@@ -473,6 +476,7 @@ def parse_arguments():
     add("cases", nargs="*", metavar="CASE", help="the cases to run (default: all)")
     add("--dohle", metavar="PROGRAM", help="an optimised dohle binary")
     add("--baseline", metavar="PROGRAM", help="also measure this other dohle binary")
+    add("--set", action="append", default=[], metavar="KEY=VALUE", help="a broker setting for --dohle alone")
     add("--no-kafka", dest="kafka", action="store_false", help="do not measure Kafka")
     add("--no-fsync", dest="fsync", action="store_false", help="do not measure dohle.durability=fsync")
     add("--rounds", type=int, default=5, help=f"rounds of each case (default: 5; slow cases stop at {SLOW_ROUNDS})")
