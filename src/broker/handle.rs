@@ -121,6 +121,11 @@ impl Broker {
         &self.0.context.unknown_outcomes
     }
 
+    /// Returns the bytes that this broker has advised the kernel to write early.
+    pub(crate) fn written_back_bytes(&self) -> u64 {
+        self.0.context.written_back_bytes()
+    }
+
     /// Lists who uses the memory for producer state on this broker.
     pub(crate) fn producer_usage(&self) -> Vec<Usage> {
         self.0.context.producer_memory.usage()

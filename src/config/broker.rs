@@ -53,6 +53,10 @@ pub(super) const STATIC: &[Key] = &scoped(
             "Time that a call to a log directory may take before the directory counts as stalled, and leadership \
              moves to other brokers.",
         ),
+        long("dohle.log.write.back.bytes", 2 * MIB).at_least(0).doc(
+            "Bytes that a busy log appends before the broker advises the kernel to start writing them to disk, or 0 \
+             to leave that to the kernel. This evens out the writes, and does not change durability.",
+        ),
         int("fetch.max.bytes", 55 * MIB).at_least(1024).doc("Maximum size of a Fetch response."),
         int("max.incremental.fetch.session.cache.slots", 1_000)
             .at_least(0)

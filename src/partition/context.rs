@@ -55,6 +55,10 @@ pub struct BrokerContext {
     pub copy_throttle: ReassignmentThrottle,
     /// How often this broker has reported a transaction that may have been committed, but is open or aborted here.
     pub unknown_outcomes: AtomicU64,
+    /// The bytes that this broker has advised the kernel to write early.
+    pub(super) written_back_bytes: AtomicU64,
+    /// The bytes that a log appends between two write-backs, or `u64::MAX` if they are switched off.
+    pub(super) write_back_interval_bytes: u64,
     pub(super) read_workers: ReadWorkers,
     decompression: OnceLock<Arc<FairWorkers>>,
     remote: Option<Arc<RemoteAccess>>,
@@ -82,6 +86,8 @@ impl BrokerContext {
             producer_memory: ProducerMemory::new(u64::MAX),
             copy_throttle: ReassignmentThrottle::default(),
             unknown_outcomes: AtomicU64::default(),
+            written_back_bytes: AtomicU64::default(),
+            write_back_interval_bytes: u64::MAX,
             read_workers: ReadWorkers::default(),
             decompression: OnceLock::new(),
             remote: None,
@@ -103,6 +109,15 @@ impl BrokerContext {
     /// Sets the total of memory for producer state, which is otherwise unlimited.
     pub(crate) fn with_producer_memory(self, bytes: u64) -> Self {
         Self { producer_memory: ProducerMemory::new(bytes), ..self }
+    }
+
+    /// Sets the bytes that a log appends between two write-backs. With 0, which is the default, there are none.
+    pub(crate) fn with_write_back(self, bytes: u64) -> Self {
+        Self { write_back_interval_bytes: if bytes == 0 { u64::MAX } else { bytes }, ..self }
+    }
+
+    pub(crate) fn written_back_bytes(&self) -> u64 {
+        self.written_back_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the workers that decompress batches for clients, whether the batches are new or stored.

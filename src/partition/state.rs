@@ -128,6 +128,7 @@ pub(super) struct MaintenanceState {
     pub(super) flush_requested: bool,
     /// The deadline for flushing the oldest unflushed record.
     pub(super) flush_at: Option<Millis>,
+    pub(super) write_back: WriteBackProgress,
     /// Whether a maintenance run has been requested and has not started yet.
     pub(super) run_requested: bool,
     /// Whether the next run must write the epoch file. A reactor must not do that, as one request can trim many logs.
@@ -144,6 +145,25 @@ pub(super) struct MaintenanceState {
     pub(super) retention_check_at: Option<Millis>,
     /// The base offset of the active segment when compaction last failed or made no progress.
     pub(super) compaction_stalled_at: Option<Offset>,
+}
+
+/// The bytes at the log end that the kernel has not been advised to write yet (`write/write_back.rs`).
+#[derive(Default)]
+pub(super) struct WriteBackProgress {
+    /// The bytes that were appended since `counted_since`.
+    pub(super) appended_bytes: u64,
+    pub(super) counted_since: Millis,
+    /// The bytes before those, which were too close to the log end for the last write-back.
+    pub(super) left_bytes: u64,
+    /// Whether a write-back has been requested and has not started yet.
+    pub(super) is_requested: bool,
+}
+
+impl WriteBackProgress {
+    /// Excludes everything that has been appended so far from later write-backs.
+    pub(super) fn restart(&mut self, now: Millis) {
+        *self = Self { counted_since: now, is_requested: self.is_requested, ..Self::default() };
+    }
 }
 
 pub(super) enum Role {

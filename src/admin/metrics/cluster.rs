@@ -57,6 +57,8 @@ fn write_disks(broker: &Broker, out: &mut Exposition) {
         .value(disks.iter().filter(|disk| disk.is_stalled).count());
     out.gauge("dohle_damaged_replicas", "Replicas on this broker whose log is damaged.")
         .value(broker.damaged_replicas());
+    out.counter("dohle_log_write_back_bytes_total", "Bytes that this broker has advised the kernel to write early.")
+        .value(broker.written_back_bytes());
     let mut open_files = out.gauge("dohle_log_dir_open_files", "Files that are open in a log directory.");
     for disk in &disks {
         open_files.sample(&[("dir", &disk.path.display())], disk.stats.open_files);

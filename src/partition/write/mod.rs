@@ -8,3 +8,4 @@ mod new_producers;
 pub(crate) mod produce;
 pub(crate) mod producer_memory;
 pub(crate) mod transactions;
+mod write_back;
