@@ -116,6 +116,11 @@ impl Broker {
         &self.0.context.world
     }
 
+    /// Returns the bytes that this broker has advised the kernel to drop after cold reads.
+    pub(crate) fn dropped_cold_bytes(&self) -> u64 {
+        self.0.context.dropped_cold_bytes()
+    }
+
     /// Returns the number of reports of transactions that may have been committed, but are open or were aborted.
     pub(crate) fn unknown_outcomes(&self) -> &AtomicU64 {
         &self.0.context.unknown_outcomes

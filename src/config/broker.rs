@@ -45,6 +45,10 @@ pub(super) const STATIC: &[Key] = &scoped(
             "Policy that picks the replica from which a consumer reads. By default, consumers read from the leader. \
              With RackAwareReplicaSelector, they read from an in-sync replica in their client.rack.",
         ),
+        long("dohle.log.cold.drop.lag.bytes", 64 * MIB).at_least(0).doc(
+            "Distance from a log's end beyond which records that a consumer has read from the disk are dropped from \
+             the page cache afterwards, or 0 to keep them.",
+        ),
         boolean("dohle.log.dir.rebuild.enable", true).doc(
             "Whether the replicas in a log directory that fails are copied from their leaders to the broker's other \
              log directories, provided that these have enough free space. A damaged log is replaced in the same way.",

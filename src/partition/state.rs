@@ -15,6 +15,7 @@ use super::tiering::lead_state::TieringState;
 use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
 use super::{AckSink, PartitionError, TopicSettings};
+use crate::base::disk::File;
 use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::base::ledger::{Charge, Owner};
 use crate::base::sync::Mutex;
@@ -97,6 +98,8 @@ pub(super) struct PartitionInner {
     pub(super) txn_watches: Watches,
     /// Whether a consumer may be waiting for records while this replica is a follower.
     pub(super) has_follower_readers: bool,
+    /// The consumers that read old records from the disk, with the most recent one last.
+    pub(super) cold_readers: Vec<ColdReader>,
     pub(super) maintenance: MaintenanceState,
     /// The start of the remote log, as far as this replica has seen it move. The checkpoint saves it, so it survives
     /// the loss of the metadata (T6). It is 0 while there is no remote log.
@@ -228,6 +231,14 @@ pub(super) struct LeaderStream {
     pub(super) are_marks_queued: bool,
 }
 
+/// The place in a segment of a consumer that reads from the disk (`read/cold_pages.rs`).
+pub(super) struct ColdReader {
+    /// The segment's file. This reference only identifies it, and does not keep it open.
+    pub(super) file: Weak<dyn File>,
+    /// The first position that the consumer has read and whose page has not been dropped.
+    pub(super) cached_from: u64,
+}
+
 /// A DeleteRecords request that is waiting for all live replicas to delete the records below `before`.
 pub(super) struct DeleteWaiter {
     pub(super) before: Offset,
@@ -292,6 +303,7 @@ impl Partition {
             watches: Watches::default(),
             txn_watches: Watches::default(),
             has_follower_readers: false,
+            cold_readers: Vec::new(),
             maintenance: MaintenanceState::default(),
             remote_start: Offset(0),
             tiering: TieringState::default(),
