@@ -102,7 +102,7 @@ pub(super) struct PartitionInner {
     pub(super) cold_readers: Vec<ColdReader>,
     pub(super) maintenance: MaintenanceState,
     /// The start of the remote log, as far as this replica has seen it move. The checkpoint saves it, so it survives
-    /// the loss of the metadata (T6). It is 0 while there is no remote log.
+    /// the loss of the metadata (T6). It is 0 if the partition has never been tiered.
     pub(super) remote_start: Offset,
     pub(super) tiering: TieringState,
     /// Set when a write fails for lack of disk space. A follower does not reopen its stream until space is freed.

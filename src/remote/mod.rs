@@ -56,7 +56,8 @@
 //!   epoch. A compacted topic adopts no list whose offsets are all in the local log.
 //!
 //!   Every replica saves the start in its checkpoint, and that leader commits its saved start before the search. Only
-//!   an operator can let a list raise the start further, because a copy of the cluster may have written it (T8).
+//!   an operator can let the search raise the start further, because a copy of the cluster may have written a list
+//!   (T8), and missing objects may return.
 //!
 //!   The leader also waits for an operator instead of adopting a disputed list (T8), unless the local log has its last
 //!   batch. A cluster without proof of continuity may be a clone, so its lists are disputed even if no conflict was

@@ -51,11 +51,21 @@ pub(crate) async fn find_recovered_list(
     let start = history.start_after_deletion(&objects);
     let key = (partition.topic, partition.index);
     let newer = Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, false)).await?;
-    Ok(match (newer, start) {
-        (Some((list, segments)), _) => RecoveredList::Newer(list, segments),
-        (None, Some(start)) => RecoveredList::Deleted { start },
-        (None, None) => RecoveredList::Unchanged,
-    })
+    if let Some((list, segments)) = newer {
+        return Ok(RecoveredList::Newer(list, segments));
+    }
+    let Some(start) = start else { return Ok(RecoveredList::Unchanged) };
+
+    // A bucket that is still being copied looks the same as one whose objects were deleted (T6).
+    let known_start = history.known_start();
+    let is_accepted = access.store_state().is_some_and(|store| store.accepted_before > 0);
+    if start > known_start && !is_accepted {
+        return Err(RemoteError::Unavailable(format!(
+            "it has none of the records from offset {known_start} to {start}, and nothing shows that this cluster has \
+             deleted them; put the objects back, or run `dohle remote claim --adopt-uploads` if they are gone for good"
+        )));
+    }
+    Ok(RecoveredList::Deleted { start })
 }
 
 /// Returns the newest segment list in the store that is newer than the partition's remote log, and whose records no
@@ -181,7 +191,7 @@ async fn choose_list(
 /// Fails if adopting a list could do harm, in case another copy of the cluster has written it (T6).
 fn check_harmless(key: PartitionKey, candidate: &Candidate, history: &LogHistory) -> Result<(), RemoteError> {
     let Candidate { list, segments, local, verdict } = candidate;
-    let start = history.remote.map_or(history.start, |remote| remote.start);
+    let start = history.known_start();
     let harm = match verdict {
         ListVerdict::Accepted => return Ok(()),
         // A copy that has run for less than a round leaves no fork marker, so this applies to every list.
@@ -248,6 +258,10 @@ impl LogHistory {
             remote: state.remote,
             is_enabled: state.settings.tiering.is_enabled,
         }
+    }
+
+    fn known_start(&self) -> Offset {
+        self.remote.map_or(self.start, |remote| remote.start)
     }
 
     /// Returns the new start if `objects` has nothing left of the remote segments. If only some are missing, that is

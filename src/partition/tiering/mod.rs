@@ -83,9 +83,10 @@ impl Partition {
             let mut state = self.lock();
             state.remote_start = match remote {
                 // Recovered metadata can lack deletions that this replica has seen.
-                Some(remote) if remote.is_recovered => state.remote_start.max(remote.start),
+                Some(remote) if remote.is_recovered => state.remote_start,
                 Some(remote) => remote.start,
-                None => Offset(0),
+                // The store may still have the deleted records. Only an unclean election can lower the log's start.
+                None => state.remote_start.min(state.log.log_start()),
             };
             if state.remote == remote {
                 return;

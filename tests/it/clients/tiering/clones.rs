@@ -203,7 +203,7 @@ fn a_recovery_does_not_adopt_the_deletions_of_a_copy_that_has_left_no_fork_marke
 
     recover(&original);
     original.restart(1);
-    wait_for_adoption_request(&original);
+    wait_for_adoption_request(&original, "deletes the records from offset 0 to 40");
     assert!(topic.try_fetch(0).is_err());
 
     for list in store.list_with("list").into_iter().filter(|list| !inherited.contains(list)) {

@@ -18,6 +18,10 @@ use crate::process::poll_until;
 fn back_up_plain_topic(cluster: &Cluster) -> String {
     create_topic(&cluster.client(), JOBS, (1, 1), &SEGMENT_SETTINGS);
     wait_for_output(cluster, 1, &format!("topic describe {JOBS}"), 0, JOBS);
+    back_up(cluster)
+}
+
+fn back_up(cluster: &Cluster) -> String {
     let backup = cluster.data_directory(1).join("backup").display().to_string();
     json(cluster, 1, &format!("metadata backup {backup}"));
     backup
@@ -86,11 +90,30 @@ fn deleted_records_stay_deleted_after_older_metadata_is_restored() {
     cluster.stop(1);
     fs::remove_file(cluster.partition_dir(1, "jobs-0").with_file_name("checkpoint")).unwrap();
     restore_and_restart(&mut cluster, &backup);
-    wait_for_adoption_request(&cluster);
+    wait_for_adoption_request(&cluster, "deletes the records from offset 0 to 10");
     claim(&cluster, "remote claim --yes");
-    wait_for_adoption_request(&cluster);
+    wait_for_adoption_request(&cluster, "deletes the records from offset 0 to 10");
     claim(&cluster, "remote claim --adopt-uploads --yes");
     topic.wait_for_start(10);
+}
+
+#[test]
+fn a_recovery_gives_up_no_record_while_the_bucket_is_incomplete() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    store.wait_for_segments(2);
+    let backup = back_up(&cluster);
+    cluster.stop(1);
+
+    let partition = store.list_with("list")[0].parent().unwrap().to_owned();
+    let aside = cluster.data_directory(1).join("aside");
+    fs::rename(&partition, &aside).unwrap();
+    restore_and_restart(&mut cluster, &backup);
+    wait_for_adoption_request(&cluster, "none of the records from offset 0 to 20");
+
+    fs::rename(&aside, &partition).unwrap();
+    topic.wait_for_start(0);
 }
 
 #[test]

@@ -61,12 +61,12 @@ fn claim(cluster: &Cluster, command: &str) {
     poll_until("the claim succeeds", || dohle(cluster, 1, command), |(code, _)| *code == Some(0));
 }
 
-/// Waits until a leader asks the operator whether a segment list that would delete records is this cluster's.
+/// Waits until a leader asks for `dohle remote claim --adopt-uploads`, and gives this reason.
 #[track_caller]
-fn wait_for_adoption_request(cluster: &Cluster) {
+fn wait_for_adoption_request(cluster: &Cluster, reason: &str) {
     let asks = |(_, text): &(Option<i32>, String)| {
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
-        words.contains("deletes the records from offset 0") && words.contains("--adopt-uploads")
+        words.contains(reason) && words.contains("--adopt-uploads")
     };
     poll_until("a leader waits for the operator", || dohle(cluster, 1, "status"), asks);
 }
