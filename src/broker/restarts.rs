@@ -33,8 +33,6 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a replica that waits for its turn to search the store checks that the search is still needed.
 const SEARCH_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-const IGNORED: &str = "it has ignored the request";
-
 /// The reason why a step must be repeated.
 #[derive(Debug, thiserror::Error)]
 enum StepError {
@@ -48,7 +46,7 @@ enum StepError {
     Stopping,
     #[error("the store has a segment list of leader epoch {0}, which the metadata has not reached")]
     LaterEpoch(LeaderEpoch),
-    #[error("the controller has not recorded the change of the remote log: {0}")]
+    #[error("the controller has not recorded the segment list: {0}")]
     NotCommitted(String),
 }
 
@@ -124,7 +122,6 @@ impl Restart {
 
     fn publish(&self, work: RestartWork) {
         let task = match work.step {
-            RestartStep::RepeatDeletion(_) => "repeating a deletion that the metadata has lost",
             RestartStep::Adopt => "looking for a newer segment list",
             RestartStep::Reset(_) => "restarting its log",
             RestartStep::Restore(_) => "loading the state of its producers",
@@ -153,9 +150,8 @@ impl Restart {
                 }
                 Ok(self.on_worker(move |broker, partition| broker.reset_log(partition, at, epoch)).await?)
             }
-            (RestartStep::RepeatDeletion(start), Some(epoch)) => self.repeat_deletion(start, epoch).await,
             (RestartStep::Adopt, Some(epoch)) => self.adopt(work.remote, epoch).await,
-            (RestartStep::Reset(_) | RestartStep::RepeatDeletion(_) | RestartStep::Adopt, None) => {
+            (RestartStep::Reset(_) | RestartStep::Adopt, None) => {
                 unreachable!("a follower should only have to restore its state")
             }
         }
@@ -174,43 +170,19 @@ impl Restart {
         Ok(start)
     }
 
-    async fn repeat_deletion(&self, start: Offset, leader_epoch: LeaderEpoch) -> Result<(), StepError> {
-        let recorded = self.commit(RemoteAction::AdvanceStart(start), leader_epoch).await?;
-        if recorded.is_none_or(|log| log.start < start) {
-            return Err(StepError::NotCommitted(IGNORED.to_owned()));
-        }
-        info!(
-            event = "remote.deletion_repeated",
-            topic = %self.partition.name,
-            partition = %self.partition.index,
-            %start,
-            "moved a partition's start to where it was before the metadata was lost"
-        );
-        Ok(())
-    }
-
-    /// Submits a change, and returns the remote log that the metadata has afterwards.
-    async fn commit(&self, action: RemoteAction, leader_epoch: LeaderEpoch) -> Result<Option<RemoteLog>, StepError> {
-        let topic = self.partition.topic;
-        let index = self.partition.index;
-        let changes = vec![RemoteLogChange { topic, index, leader_epoch, action }];
-        let command = Command::Remote(RemoteCommand::ChangeRemoteLogs { node: self.broker.node(), changes });
-        let origin = broker_origin("AdoptRemoteLog");
-        let submitted = self.broker.submit(&command, &origin, COMMIT_TIMEOUT).await;
-        submitted.map_err(|error| StepError::NotCommitted(error.to_string()))?;
-        Ok(self.broker.image().remote().log(topic, index))
-    }
-
     /// Commits the segment list that the recovered metadata has lost, drops one that was deleted since, or confirms it.
     async fn adopt(&self, remote: RemoteLog, leader_epoch: LeaderEpoch) -> Result<(), StepError> {
         let Some(found) = self.search(remote).await? else { return Ok(()) };
+
+        // T6: the recovered metadata may lack deletions that this replica has seen.
+        let saved_start = self.on_worker(|_, partition| partition.remote_start()).await;
         let action = match found {
             // This leader's records would follow ones of a later epoch.
             RecoveredList::Newer(list, _) if list.leader_epoch >= leader_epoch => {
                 return Err(StepError::LaterEpoch(list.leader_epoch));
             }
             RecoveredList::Newer(list, segments) => {
-                let start = list.start;
+                let start = list.start.max(saved_start);
                 let uploaded = RemoteLog { start, segments: Some(segments), ..RemoteLog::default() };
                 if self.on_worker(move |_, partition| partition.is_compacted_copy_of(uploaded)).await {
                     RemoteAction::Confirm
@@ -220,21 +192,36 @@ impl Restart {
                 }
             }
             RecoveredList::Deleted { start } => match remote.version {
-                Some(version) => RemoteAction::Commit { previous: Some(version), version, start, segments: None },
+                Some(version) => {
+                    let start = start.max(saved_start);
+                    RemoteAction::Commit { previous: Some(version), version, start, segments: None }
+                }
                 None => return Ok(()), // the metadata has changed since this step was planned
             },
+            // The step then runs again. A placeholder needs no start, because it is dropped in favour of the local log.
+            RecoveredList::Unchanged if saved_start > remote.start && !remote.is_placeholder() => {
+                RemoteAction::AdvanceStart(saved_start)
+            }
             RecoveredList::Unchanged => RemoteAction::Confirm,
         };
 
-        let recorded = self.commit(action, leader_epoch).await?;
-        if recorded.is_some_and(|log| log.is_recovered) {
-            return Err(StepError::NotCommitted(IGNORED.to_owned()));
+        let topic = self.partition.topic;
+        let index = self.partition.index;
+        let changes = vec![RemoteLogChange { topic, index, leader_epoch, action }];
+        let command = Command::Remote(RemoteCommand::ChangeRemoteLogs { node: self.broker.node(), changes });
+        let origin = broker_origin("AdoptRemoteLog");
+        let submitted = self.broker.submit(&command, &origin, COMMIT_TIMEOUT).await;
+        submitted.map_err(|error| StepError::NotCommitted(error.to_string()))?;
+
+        let recorded = self.broker.image().remote().log(topic, index);
+        if recorded == Some(remote) {
+            return Err(StepError::NotCommitted("it has ignored the request".to_owned()));
         }
         if let RemoteAction::Commit { start, segments: None, .. } = action {
             warn!(
                 event = "remote.list_dropped",
                 topic = %self.partition.name,
-                partition = %self.partition.index,
+                partition = %index,
                 %start,
                 "gave up the remote records that the recovered metadata named, because the store no longer has them"
             );
@@ -242,7 +229,7 @@ impl Restart {
             info!(
                 event = "remote.list_adopted",
                 topic = %self.partition.name,
-                partition = %self.partition.index,
+                partition = %index,
                 %version,
                 "adopted a segment list from the remote store that the recovered metadata did not have"
             );

@@ -55,7 +55,7 @@
 //!   records agree with those of the local log and of the current list, where they have the same offset in the same
 //!   epoch. A compacted topic adopts no list whose offsets are all in the local log.
 //!
-//!   Every replica saves the start in its checkpoint, and that leader commits its saved start before the search. Only
+//!   Every replica saves the start in its checkpoint, and that leader commits its saved start with the result. Only
 //!   an operator can let the search raise the start further, because a copy of the cluster may have written a list
 //!   (T8), and missing objects may return.
 //!

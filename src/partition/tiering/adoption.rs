@@ -7,6 +7,7 @@
 //! cluster's (T6), or if a takeover rejects it (T8). The search fails, and so waits for an operator, if the list would
 //! delete records, or if two copies have run and nothing shows which one wrote it.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use tokio::time::timeout;
@@ -27,6 +28,8 @@ struct LogHistory {
     end: Offset,
     epochs: Vec<EpochStart>,
     remote: Option<RemoteLog>,
+    /// The start that the replica has saved. Recovered metadata may have an earlier one.
+    saved_start: Offset,
     /// Whether the topic has `remote.storage.enable=true`.
     is_enabled: bool,
 }
@@ -54,18 +57,16 @@ pub(crate) async fn find_recovered_list(
     if let Some((list, segments)) = newer {
         return Ok(RecoveredList::Newer(list, segments));
     }
-    let Some(start) = start else { return Ok(RecoveredList::Unchanged) };
 
     // A bucket that is still being copied looks the same as one whose objects were deleted (T6).
-    let known_start = history.known_start();
     let is_accepted = access.store_state().is_some_and(|store| store.accepted_before > 0);
-    if start > known_start && !is_accepted {
+    if let Some(Range { start, end }) = history.find_missing_records(start).filter(|_| !is_accepted) {
         return Err(RemoteError::Unavailable(format!(
-            "it has none of the records from offset {known_start} to {start}, and nothing shows that this cluster has \
-             deleted them; put the objects back, or run `dohle remote claim --adopt-uploads` if they are gone for good"
+            "it has none of the records from offset {start} to {end}, and nothing shows that this cluster has deleted \
+             them; put the objects back, or run `dohle remote claim --adopt-uploads` if they are gone for good"
         )));
     }
-    Ok(RecoveredList::Deleted { start })
+    Ok(start.map_or(RecoveredList::Unchanged, |start| RecoveredList::Deleted { start }))
 }
 
 /// Returns the newest segment list in the store that is newer than the partition's remote log, and whose records no
@@ -256,12 +257,29 @@ impl LogHistory {
             end: log.log_end(),
             epochs: log.epochs().to_vec(),
             remote: state.remote,
+            saved_start: state.remote_start,
             is_enabled: state.settings.tiering.is_enabled,
         }
     }
 
+    /// Returns the offset before which this cluster is known to have deleted all records.
     fn known_start(&self) -> Offset {
-        self.remote.map_or(self.start, |remote| remote.start)
+        self.remote.map_or(self.start, |remote| remote.start.max(self.saved_start))
+    }
+
+    /// Returns the offsets that nobody is known to have deleted, but that the start would pass if the store has no newer
+    /// list. Takes the result of [`Self::start_after_deletion`].
+    fn find_missing_records(&self, start_after_deletion: Option<Offset>) -> Option<Range<Offset>> {
+        // The local start of a partition that may never have been tiered is simply its start.
+        let remote = self.remote.filter(|remote| !remote.is_placeholder())?;
+        let start = self.known_start();
+        if start_after_deletion.is_none() && remote.end() > start {
+            return None;
+        }
+
+        // Without remote records, the start follows the local start.
+        let end = start_after_deletion.map_or(self.start, |dropped| dropped.max(self.start));
+        (end > start).then_some(start..end)
     }
 
     /// Returns the new start if `objects` has nothing left of the remote segments. If only some are missing, that is
@@ -401,7 +419,9 @@ mod tests {
     }
 
     fn history(start: i64, end: i64, entries: &[(i32, i64)]) -> LogHistory {
-        LogHistory { start: Offset(start), end: Offset(end), epochs: epochs(entries), remote: None, is_enabled: true }
+        let epochs = epochs(entries);
+        let saved_start = Offset(0);
+        LogHistory { start: Offset(start), end: Offset(end), epochs, remote: None, saved_start, is_enabled: true }
     }
 
     #[tokio::test]
@@ -551,6 +571,27 @@ mod tests {
             let objects = [RemoteObject { key: String::new(), size: 1, name }];
             let log = LogHistory { remote, ..history(start, end, &[]) };
             assert_eq!(log.start_after_deletion(&objects), expected.map(Offset), "{case}");
+        }
+    }
+
+    #[test]
+    fn records_are_missing_unless_the_store_or_the_log_has_them_or_they_are_known_as_deleted() {
+        let segments = Some(RemoteSegments { end: Offset(100), ..RemoteSegments::default() });
+        let listed = RemoteLog { start: Offset(20), segments, ..RemoteLog::UNKNOWN };
+        let unlisted = RemoteLog { segments: None, ..listed };
+        for (case, remote, saved, local_start, dropped, expected) in [
+            ("the store has the segments", listed, 0, 60, None, None),
+            ("the segments are gone", listed, 0, 60, Some(60), Some(20..60)),
+            ("the log has their records", listed, 0, 20, Some(20), None),
+            ("the disk knows that they were deleted", listed, 150, 150, Some(100), None),
+            ("later uploads are gone too", listed, 150, 500, Some(100), Some(150..500)),
+            ("only later uploads are gone", listed, 150, 500, None, Some(150..500)),
+            ("the metadata has no list", unlisted, 0, 500, None, Some(20..500)),
+            ("the topic may not be tiered", RemoteLog::UNKNOWN, 10, 500, None, None),
+        ] {
+            let log = LogHistory { remote: Some(remote), saved_start: Offset(saved), ..history(local_start, 600, &[]) };
+            let missing = log.find_missing_records(dropped.map(Offset));
+            assert_eq!(missing.map(|range| range.start.0..range.end.0), expected, "{case}");
         }
     }
 

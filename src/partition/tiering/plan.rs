@@ -201,10 +201,7 @@ impl Situation<'_> {
         // A replica can have deleted records before the topic became tiered. If the store has no older ones, the start
         // may follow it. Otherwise that would give up all remote records, which only an operator may decide (T5).
         let Some(segments) = self.visible_segments() else {
-            // A foreign directory may have uploads that the metadata lacks, and a later recovery would repeat the move.
-            if self.is_enabled && !self.is_foreign() {
-                start = start.max(self.local_start);
-            }
+            start = start.max(self.local_start);
             let expiry = self.expire(self.local_candidates(start), self.retention, start, self.high_watermark);
             let (start, next_at) = self.apply_if_due(start, &expiry);
             return (start, next_at, false);

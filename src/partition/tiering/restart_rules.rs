@@ -16,8 +16,6 @@ pub(super) struct LocalLog {
     pub replay_start: Offset,
     /// The leader epoch that this log has at the last offset of the remote segments.
     pub epoch_at_remote_end: Option<LeaderEpoch>,
-    /// The start of the remote log that this replica has seen, possibly in metadata that was lost.
-    pub remote_start: Offset,
     /// Whether the producer state includes all visible records before `end`, or need not include them.
     pub knows_producers: bool,
     pub has_open_transaction: bool,
@@ -26,8 +24,6 @@ pub(super) struct LocalLog {
 /// One step towards a log that continues the remote log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum RestartStep {
-    /// Commit this start, because the recovered metadata lacks a deletion.
-    RepeatDeletion(Offset),
     /// Commit the newest segment list in the store, which the recovered metadata may lack.
     Adopt,
     /// Empty the log and restart it at this offset, without any producer state.
@@ -38,11 +34,6 @@ pub(crate) enum RestartStep {
 
 /// Returns the next step that a replica must take before it leads, if any.
 pub(super) fn plan_leading(log: LocalLog, remote: RemoteLog) -> Option<RestartStep> {
-    // This comes before the search, which adopts no list with a later start than the metadata's.
-    if remote.is_recovered && remote.start < log.remote_start {
-        return Some(RestartStep::RepeatDeletion(log.remote_start));
-    }
-
     // Even a log that starts at offset 0 must wait. It may have missed records that only the store still has.
     if remote.is_recovered {
         return Some(RestartStep::Adopt);
@@ -112,7 +103,7 @@ pub(super) fn follows_remote_record(offset: Offset, remote: RemoteLog) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::RestartStep::{Adopt, RepeatDeletion, Reset, Restore};
+    use super::RestartStep::{Adopt, Reset, Restore};
     use super::*;
     use crate::metadata::remote::RemoteSegments;
 
@@ -129,7 +120,6 @@ mod tests {
             end: Offset(end),
             replay_start: Offset(start),
             epoch_at_remote_end: (start < 100).then_some(LeaderEpoch(epoch)),
-            remote_start: Offset(0),
             knows_producers: true,
             has_open_transaction: false,
         }
@@ -147,16 +137,12 @@ mod tests {
     fn a_replica_leads_only_with_a_log_that_continues_the_remote_log() {
         let only_start = RemoteLog { start: Offset(50), ..RemoteLog::default() };
         let without_snapshot = LocalLog { knows_producers: false, ..log(60, 120, 3) };
-        let trimmed = LocalLog { remote_start: Offset(30), ..log(60, 120, 3) };
-        let recovered = |start| RemoteLog { is_recovered: true, ..remote(start) };
         for (case, log, remote, expected) in [
             ("complete", log(0, 120, 3), remote(0), None),
             ("ends with the remote log", log(40, 100, 3), remote(0), None),
             ("wholly tiered", log(100, 100, 3), remote(0), None),
             ("only the tail", in_transaction(log(100, 120, 4)), remote(0), None),
-            ("recovered", log(0, 120, 3), recovered(0), Some(Adopt)),
-            ("recovered without a deletion", trimmed, recovered(20), Some(RepeatDeletion(Offset(30)))),
-            ("recovered with the deletion", trimmed, recovered(30), Some(Adopt)),
+            ("recovered", log(0, 120, 3), RemoteLog { is_recovered: true, ..remote(0) }, Some(Adopt)),
             ("restored", reset_at(0), remote(0), Some(Reset(Offset(100)))),
             ("one record short", log(0, 99, 3), remote(0), Some(Reset(Offset(100)))),
             ("longer but diverged", log(0, 120, 2), remote(0), Some(Reset(Offset(0)))),

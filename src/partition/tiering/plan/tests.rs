@@ -354,8 +354,6 @@ fn the_metadata_changes_only_when_that_loses_nothing_by_accident() {
         ("a deletion that has taken effect", Case::steady().starting_at(50).requesting(50), None),
         ("a late commit undid a local deletion", Case::steady().requesting(300), advance(300)),
         ("a local deletion before the topic was tiered", Case::fresh().starting_at(200), advance(300)),
-        ("the same in a foreign directory", Case::fresh().starting_at(200).foreign(), None),
-        ("the same with tiering off", Case::fresh().starting_at(200).switched_off(), Some(Remove)),
         ("a gap after remote records", Case::new(0..200, &[300, 400, 450]), None),
         ("a gap after deleted records", Case::new(0..200, &[300, 400, 450]).starting_at(200), advance(300)),
         ("the start has passed the list", Case::steady().starting_at(500), Some(DropList(Offset(500)))),
