@@ -120,6 +120,29 @@ fn a_flush_rewrites_an_epoch_checkpoint_that_was_closed() {
 }
 
 #[test]
+fn unchanged_epochs_are_rewritten_after_a_crash_by_the_flush_and_not_by_an_append() {
+    let (disk, gate) = gated_disk(4);
+    let mut crashed = create(&gate, 0);
+    append(&mut crashed).unwrap();
+    let path = crashed.dir.epochs_path();
+    let written = crashed.dir.read(&path).unwrap();
+    let mut log = recover(&disk, crashed.dir(), Offset(0));
+    log.is_dir_durable = true; // `create` writes no manifest to sync
+
+    // The corrupt byte stays until the file is replaced.
+    disk.corrupt_byte(&path, 0);
+    append(&mut log).unwrap();
+    log.store_epochs();
+    assert_ne!(log.dir.read(&path).unwrap(), written);
+    assert!(log.epochs.is_unsynced());
+
+    log.flush_all().unwrap();
+    assert!(log.is_flushed());
+    disk.lose_power(&mut Rng::new(1));
+    assert_eq!(log.dir.read(&path).unwrap(), written);
+}
+
+#[test]
 fn a_missing_segment_file_is_not_created_again() {
     let (disk, gate) = gated_disk(0);
     let mut log = create(&gate, 0);
