@@ -35,8 +35,20 @@ pub(super) struct EpochCache {
     expected: Vec<EpochStart>,
     /// Whether the entries have changed since the checkpoint file was written.
     dirty: bool,
-    /// The checkpoint file, if it has been written but not yet synced.
-    unsynced: Option<KeptFile>,
+    file: FileState,
+}
+
+/// The state of the checkpoint file, which decides how a flush makes it durable.
+#[derive(Default)]
+enum FileState {
+    #[default]
+    Synced,
+    /// The previous process may not have synced the file. Until `store` is called, nothing relies on it being durable.
+    Inherited,
+    /// An inherited file must become durable. The flush writes it again, because an earlier write error may be lost.
+    RewriteDue,
+    /// The file has been written but not yet synced.
+    Written(KeptFile),
 }
 
 impl EpochCache {
@@ -138,6 +150,10 @@ impl EpochCache {
     pub(super) fn store(&mut self, dir: &SegmentDir) -> Result<(), LogError> {
         if self.dirty {
             self.write(dir)?;
+        } else if matches!(self.file, FileState::Inherited) {
+            // The file already has these entries, and only a flush can make it durable. Replacing it here would block a
+            // reactor once for every partition that catches up after a crash.
+            self.file = FileState::RewriteDue;
         }
         Ok(())
     }
@@ -145,7 +161,7 @@ impl EpochCache {
     fn write(&mut self, dir: &SegmentDir) -> Result<Arc<dyn File>, LogError> {
         let text = checkpoint::encode_epochs(&self.entries);
         let file = dir.replace(&dir.epochs_path(), text.as_bytes())?;
-        self.unsynced = Some(dir.disk.keep_open(&file));
+        self.file = FileState::Written(dir.disk.keep_open(&file));
         self.dirty = false;
         Ok(file)
     }
@@ -155,31 +171,46 @@ impl EpochCache {
         self.dirty
     }
 
-    /// Forces the checkpoint file to be rewritten and synced, along with its directory. This is needed because the
-    /// previous broker process may have exited without syncing them.
+    /// Forces the next `store` to write the checkpoint file.
     pub(super) fn mark_dirty(&mut self) {
         self.dirty = true;
     }
 
+    /// Makes the next flush rewrite and sync the checkpoint file, along with its directory. This is needed because the
+    /// previous broker process may have exited without syncing them.
+    pub(super) fn mark_inherited(&mut self) {
+        if matches!(self.file, FileState::Synced) {
+            self.file = FileState::Inherited;
+        }
+    }
+
     pub(super) fn is_unsynced(&self) -> bool {
-        self.unsynced.is_some()
+        matches!(self.file, FileState::RewriteDue | FileState::Written(_))
     }
 
     /// Returns the checkpoint file if it needs a sync. A file that has been closed is written again, because a write
     /// error on it may never be reported.
     pub(super) fn file_to_sync(&mut self, dir: &SegmentDir) -> Result<Option<Arc<dyn File>>, LogError> {
-        match self.unsynced.as_ref().map(KeptFile::get) {
-            None => Ok(None),
-            Some(Some(file)) => Ok(Some(file)),
-            Some(None) => self.write(dir).map(Some),
+        if !self.is_unsynced() {
+            return Ok(None);
+        }
+        match self.written_file() {
+            Some(file) => Ok(Some(file)),
+            None => self.write(dir).map(Some),
         }
     }
 
     /// Records that `file` is durable, unless a newer checkpoint file has been written since.
     pub(super) fn mark_synced(&mut self, file: &Arc<dyn File>) {
-        if self.unsynced.as_ref().and_then(KeptFile::get).is_some_and(|last| Arc::ptr_eq(&last, file)) {
-            self.unsynced = None;
+        if self.written_file().is_some_and(|last| Arc::ptr_eq(&last, file)) {
+            self.file = FileState::Synced;
         }
+    }
+
+    /// Returns the unsynced checkpoint file, if this process has written it and the disk has kept it open.
+    fn written_file(&self) -> Option<Arc<dyn File>> {
+        let FileState::Written(kept) = &self.file else { return None };
+        kept.get()
     }
 }
 

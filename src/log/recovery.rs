@@ -702,7 +702,7 @@ impl<'a> Recovery<'a> {
         log.epochs.truncate_start(log.log_start);
         ignore_retriable(log.write_epochs())?;
         if self.params.shutdown != LastShutdown::CleanStop {
-            log.epochs.mark_dirty();
+            log.epochs.mark_inherited();
         }
 
         // A snapshot beyond the log end knows batches that are gone, so their retries would be taken for duplicates.
