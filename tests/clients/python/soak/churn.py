@@ -44,6 +44,25 @@ MEMBERSHIP_ERRORS = {
 FENCED_MEMBER_EPOCH = 110
 
 
+class OffsetFetchAbandoned(Exception):
+    """A consumer has reported that it gave up on its committed offsets, so it will never read its partitions."""
+
+
+def poll_group_member(consumer):
+    """Returns at most one message, or raises `OffsetFetchAbandoned`.
+
+    If the coordinator moves between an assignment and its OffsetFetch, the old one answers NOT_COORDINATOR, as in
+    Kafka. librdkafka then finds the new coordinator and stays in the group, but never repeats the request. See
+    https://github.com/confluentinc/librdkafka/issues/5586.
+    """
+    messages = consumer.consume(1, 0.2)
+    for message in messages:
+        error = message.error()
+        if error and error.code() == KafkaError.NOT_COORDINATOR and "Failed to fetch committed offsets" in error.str():
+            raise OffsetFetchAbandoned
+    return messages
+
+
 def create_topic(run, rng, name, partitions, settings):
     sent = 0
 
@@ -169,11 +188,17 @@ class Churn:
         settings = {"group.id": name, "group.protocol": protocol, "enable.auto.commit": False}
         if protocol == "classic":
             settings["session.timeout.ms"] = 15000
+        for _ in self.run.attempts(f"a consumer of {name} fetches its committed offsets"):
+            with contextlib.suppress(OffsetFetchAbandoned):
+                self.consume_and_commit(name, settings)
+                break
+        self.delete_or_keep_group(name, rng)
+
+    def consume_and_commit(self, name, settings):
         with contextlib.closing(Consumer(self.cluster.client_settings() | settings)) as consumer:
             consumer.subscribe([TOPIC])
-            record = self.receive(name, lambda: consumer.consume(1, 0.2))[0]
+            record = self.receive(name, lambda: poll_group_member(consumer))[0]
             self.run.retry(f"{name} commits", lambda: consumer.commit(record, asynchronous=False), MEMBERSHIP_ERRORS)
-        self.delete_or_keep_group(name, rng)
 
     def churn_share_group(self, name, rng):
         with contextlib.closing(ShareConsumer(self.cluster.client_settings() | {"group.id": name})) as consumer:
