@@ -10,9 +10,9 @@ use super::error::HintedError;
 
 /// The only data format that this build reads and writes.
 ///
-/// The number rises with each incompatible change to a stored format, including the metadata records and the state
-/// hash. Data is never converted. After the first release, a change must use a feature level instead, so that clusters
-/// can be upgraded.
+/// Do not raise this number, because nodes would then refuse the data of every release. A change to a stored format,
+/// including the metadata records and the state hash, needs a feature level instead, so that clusters can be upgraded.
+/// `tests/it/clients/releases.rs` enforces that this build still reads the archived files of each release.
 pub const DATA_FORMAT: u32 = 16;
 
 /// The error for a directory or backup that is not in [`DATA_FORMAT`].

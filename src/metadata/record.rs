@@ -209,8 +209,8 @@ pub struct Receipt {
 /// The version of the metadata log format, which defines the records and fields that a node must understand. The
 /// operator raises the level once all nodes support the new one.
 ///
-/// Until the first release, a format changes without a new level, and `DATA_FORMAT` rises instead. Afterwards, each
-/// release adds at most one level, which `MetadataRecord::required_level` demands for the release's new records.
+/// Every format change needs a level. Each release adds at most one, which `MetadataRecord::required_level` demands for
+/// the release's new records.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct FeatureLevel(pub u32);
 

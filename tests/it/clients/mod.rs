@@ -9,6 +9,7 @@
 //! - `disk_commands.rs`: balancing, draining and removing disks.
 //! - `storage_faults.rs`: elections and repairs after lost writes, damaged segments and hung disks.
 //! - `reassignments.rs`, `upgrades.rs`, `group_commands.rs`: moving partitions, rolling upgrades and `dohle group`.
+//! - `releases.rs`: the archived files of every release.
 //! - `readmission.rs`: a removed node that starts again.
 //! - `rollouts.rs`: `/readyz?caught-up`, `dohle node can-stop --wait` and `dohle cluster resize`.
 //! - `findings.rs`: what `dohle status` finds in a broken cluster, and the commands that it suggests.
@@ -51,6 +52,7 @@ mod readmission;
 mod reassignments;
 mod records;
 mod recovery;
+mod releases;
 mod rollouts;
 mod security;
 mod share_groups;
