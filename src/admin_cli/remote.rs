@@ -28,6 +28,9 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(600);
 const CLAIM_WARNING: &str = "a claim confirms that no other copy of this cluster is needed, whether it runs or is \
     stopped. If this cluster is a clone, its original can lose its remote records";
 
+const ADOPTION_WARNING: &str = "every leader that is waiting after a recovery goes on, and gives up the records that \
+    its reason in `dohle status` names";
+
 const FOREIGN_HINT: &str = "hint: nothing is uploaded, because another copy of this cluster may own the directory. If \
     you still need that copy, stop this cluster. Otherwise, run `dohle remote claim`\n";
 
@@ -106,14 +109,18 @@ pub(super) async fn run(
         }
         RemoteCommand::Claim { accept_loss, adopt_uploads, dry_run, yes } => {
             let validate_only = dry_run.is_set();
-            console.confirm_always(CLAIM_WARNING, yes || validate_only)?;
+            let adoption =
+                if adopt_uploads { format!(". With --adopt-uploads, {ADOPTION_WARNING}") } else { String::new() };
+            console.confirm_always(&format!("{CLAIM_WARNING}{adoption}"), yes || validate_only)?;
             let request = ClaimRemoteRequest { validate_only, accept_loss, adopt_uploads };
             let claimed = admin.call_slow(CLAIM_TIMEOUT, client.claim(request)).await?;
             Ok(render(&claimed, output, |claimed| {
                 let directory = printable(&claimed.directory);
                 let ownership = &claimed.previous_ownership;
                 if validate_only {
-                    return format!("would claim the directory {directory}, whose ownership is {ownership}\n");
+                    return format!(
+                        "would claim the directory {directory}, whose ownership is {ownership}{adoption}\n"
+                    );
                 }
                 let hint = "hint: run `dohle remote check`, because another cluster may have deleted objects\n";
                 let hint = if ownership == "foreign" { hint } else { "" };

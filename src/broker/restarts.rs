@@ -175,7 +175,7 @@ impl Restart {
         let Some(found) = self.search(remote).await? else { return Ok(()) };
 
         // T6: the recovered metadata may lack deletions that this replica has seen.
-        let saved_start = self.on_worker(|_, partition| partition.remote_start()).await;
+        let saved_start = self.on_worker(|_, partition| partition.saved_start().offset).await;
         let action = match found {
             // This leader's records would follow ones of a later epoch.
             RecoveredList::Newer(list, _) if list.leader_epoch >= leader_epoch => {

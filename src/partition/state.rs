@@ -12,6 +12,7 @@ use super::read::watch::Watches;
 use super::readers::Readers;
 use super::roles::send_queue::StreamQueues;
 use super::tiering::lead_state::TieringState;
+use super::tiering::saved_start::SavedStart;
 use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
 use super::{AckSink, PartitionError, TopicSettings};
@@ -101,9 +102,7 @@ pub(super) struct PartitionInner {
     /// The consumers that read old records from the disk, with the most recent one last.
     pub(super) cold_readers: Vec<ColdReader>,
     pub(super) maintenance: MaintenanceState,
-    /// The start of the remote log, as far as this replica has seen it move. The checkpoint saves it, so it survives
-    /// the loss of the metadata (T6). It is 0 if the partition has never been tiered.
-    pub(super) remote_start: Offset,
+    pub(super) saved_start: SavedStart,
     pub(super) tiering: TieringState,
     /// Set when a write fails for lack of disk space. A follower does not reopen its stream until space is freed.
     pub(super) is_disk_full: bool,
@@ -305,7 +304,7 @@ impl Partition {
             has_follower_readers: false,
             cold_readers: Vec::new(),
             maintenance: MaintenanceState::default(),
-            remote_start: Offset(0),
+            saved_start: SavedStart::default(),
             tiering: TieringState::default(),
             is_disk_full: false,
             follow_after: Millis(0),

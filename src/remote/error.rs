@@ -12,6 +12,9 @@ pub enum RemoteError {
     Missing(String),
     #[error("the remote object {key} is corrupt: {reason}")]
     Corrupt { key: String, reason: String },
+    /// A search for lost segment lists needs an operator's decision (T6).
+    #[error("{0}")]
+    Undecided(String),
 }
 
 impl From<RemoteError> for HintedError {

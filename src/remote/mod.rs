@@ -55,13 +55,13 @@
 //!   records agree with those of the local log and of the current list, where they have the same offset in the same
 //!   epoch. A compacted topic adopts no list whose offsets are all in the local log.
 //!
-//!   Every replica saves the start in its checkpoint, and that leader commits its saved start with the result. Only
-//!   an operator can let the search raise the start further, because a copy of the cluster may have written a list
-//!   (T8), and missing objects may return.
+//!   Every replica saves the start in its checkpoint, and that leader commits its saved start with the result. It
+//!   waits for an operator if a list would raise the start further, because a copy of the cluster may have written it
+//!   (T8). It also waits if no list reaches from that start to its local start, because the objects may yet arrive.
 //!
 //!   The leader also waits for an operator instead of adopting a disputed list (T8), unless the local log has its last
 //!   batch. A cluster without proof of continuity may be a clone, so its lists are disputed even if no conflict was
-//!   noticed. In both cases, a claim that *accepts* the earlier lists ends the wait. If two lists disagree and the
+//!   noticed. In all these cases, a claim that *accepts* the earlier lists ends the wait. If two lists disagree and the
 //!   local log confirms neither or both, the leader waits until one is removed.
 //! - **T7.** The cluster's directory has a random name and a marker, which one broker writes before the metadata
 //!   records the name. A node writes or deletes only while it sees the marker and the cluster's latest claim, and a

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use super::agreement::{Agreement, DISK_TIMEOUT, LocalBatches, compare_lists, compare_with_log};
+use super::saved_start::SavedStart;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::EpochStart;
 use crate::metadata::remote::{RemoteLog, RemoteSegments, UploadId};
@@ -28,8 +29,7 @@ struct LogHistory {
     end: Offset,
     epochs: Vec<EpochStart>,
     remote: Option<RemoteLog>,
-    /// The start that the replica has saved. Recovered metadata may have an earlier one.
-    saved_start: Offset,
+    saved_start: SavedStart,
     /// Whether the topic has `remote.storage.enable=true`.
     is_enabled: bool,
 }
@@ -52,21 +52,25 @@ pub(crate) async fn find_recovered_list(
     let bucket = access.bucket()?;
     let (objects, takeovers, history) = survey(access, &bucket, partition).await?;
     let start = history.start_after_deletion(&objects);
+    let listed_end = history.find_listed_end(&objects);
     let key = (partition.topic, partition.index);
     let newer = Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, false)).await?;
-    if let Some((list, segments)) = newer {
-        return Ok(RecoveredList::Newer(list, segments));
-    }
 
     // A bucket that is still being copied looks the same as one whose objects were deleted (T6).
+    let stored_end = newer.as_ref().map(|(_, segments)| segments.end).or(listed_end);
     let is_accepted = access.store_state().is_some_and(|store| store.accepted_before > 0);
-    if let Some(Range { start, end }) = history.find_missing_records(start).filter(|_| !is_accepted) {
-        return Err(RemoteError::Unavailable(format!(
-            "it has none of the records from offset {start} to {end}, and nothing shows that this cluster has deleted \
-             them; put the objects back, or run `dohle remote claim --adopt-uploads` if they are gone for good"
+    if let Some(Range { start, end }) = history.find_missing_records(stored_end).filter(|_| !is_accepted) {
+        return Err(RemoteError::Undecided(format!(
+            "no .list object in the store has the records from offset {start} to {end}, and nothing shows that this \
+             cluster has deleted them; put the objects back, or run `dohle remote claim --adopt-uploads` if they are \
+             gone for good"
         )));
     }
-    Ok(start.map_or(RecoveredList::Unchanged, |start| RecoveredList::Deleted { start }))
+    Ok(match (newer, start) {
+        (Some((list, segments)), _) => RecoveredList::Newer(list, segments),
+        (None, Some(start)) => RecoveredList::Deleted { start },
+        (None, None) => RecoveredList::Unchanged,
+    })
 }
 
 /// Returns the newest segment list in the store that is newer than the partition's remote log, and whose records no
@@ -204,7 +208,7 @@ fn check_harmless(key: PartitionKey, candidate: &Candidate, history: &LogHistory
         _ => return Ok(()),
     };
     let list = object_key(key, list.version, ObjectKind::List);
-    Err(RemoteError::Unavailable(format!(
+    Err(RemoteError::Undecided(format!(
         "nothing shows that this cluster has written {list}, which {harm}; if a copy of the cluster has run, stop it \
          and move its .list objects of all partitions out of the store; if the remaining ones are this cluster's, run \
          `dohle remote claim --adopt-uploads`"
@@ -229,7 +233,7 @@ async fn read_committed_list(
 
 fn describe_tie(key: PartitionKey, first: &SegmentList, second: &SegmentList, offset: Offset) -> RemoteError {
     let [first, second] = [first, second].map(|list| object_key(key, list.version, ObjectKind::List));
-    RemoteError::Unavailable(format!(
+    RemoteError::Undecided(format!(
         "{first} and {second} have different records at offset {offset}, so two copies of the cluster have written \
          them; stop the copy that you do not want, and move the .list objects that it has written out of the store"
     ))
@@ -257,29 +261,32 @@ impl LogHistory {
             end: log.log_end(),
             epochs: log.epochs().to_vec(),
             remote: state.remote,
-            saved_start: state.remote_start,
+            saved_start: state.saved_start,
             is_enabled: state.settings.tiering.is_enabled,
         }
     }
 
     /// Returns the offset before which this cluster is known to have deleted all records.
     fn known_start(&self) -> Offset {
-        self.remote.map_or(self.start, |remote| remote.start.max(self.saved_start))
+        self.remote.map_or(self.start, |remote| remote.start.max(self.saved_start.offset))
     }
 
-    /// Returns the offsets that nobody is known to have deleted, but that the start would pass if the store has no newer
-    /// list. Takes the result of [`Self::start_after_deletion`].
-    fn find_missing_records(&self, start_after_deletion: Option<Offset>) -> Option<Range<Offset>> {
-        // The local start of a partition that may never have been tiered is simply its start.
-        let remote = self.remote.filter(|remote| !remote.is_placeholder())?;
-        let start = self.known_start();
-        if start_after_deletion.is_none() && remote.end() > start {
-            return None;
-        }
+    /// Returns the end of the segment list that the metadata names, if that list is among the `objects`.
+    fn find_listed_end(&self, objects: &[RemoteObject]) -> Option<Offset> {
+        let remote = self.remote?;
+        let is_present = objects.iter().any(|object| list_version(object) == remote.version);
+        remote.segments.filter(|_| is_present).map(|segments| segments.end)
+    }
 
-        // Without remote records, the start follows the local start.
-        let end = start_after_deletion.map_or(self.start, |dropped| dropped.max(self.start));
-        (end > start).then_some(start..end)
+    /// Returns the offsets that should be in the store, but are after the end of its best list.
+    fn find_missing_records(&self, stored_end: Option<Offset>) -> Option<Range<Offset>> {
+        // The local start of a partition that may never have been tiered is simply its start.
+        let remote = self.remote.filter(|remote| !remote.is_placeholder() || self.saved_start.is_tiered)?;
+        let start = self.known_start().max(stored_end.unwrap_or_default());
+
+        // A log that ends before the remote end is emptied and restarted there (T6).
+        let end = if self.end < remote.end() { remote.end() } else { self.start };
+        (start < end).then_some(start..end)
     }
 
     /// Returns the new start if `objects` has nothing left of the remote segments. If only some are missing, that is
@@ -420,7 +427,7 @@ mod tests {
 
     fn history(start: i64, end: i64, entries: &[(i32, i64)]) -> LogHistory {
         let epochs = epochs(entries);
-        let saved_start = Offset(0);
+        let saved_start = SavedStart::default();
         LogHistory { start: Offset(start), end: Offset(end), epochs, remote: None, saved_start, is_enabled: true }
     }
 
@@ -579,18 +586,22 @@ mod tests {
         let segments = Some(RemoteSegments { end: Offset(100), ..RemoteSegments::default() });
         let listed = RemoteLog { start: Offset(20), segments, ..RemoteLog::UNKNOWN };
         let unlisted = RemoteLog { segments: None, ..listed };
-        for (case, remote, saved, local_start, dropped, expected) in [
-            ("the store has the segments", listed, 0, 60, None, None),
-            ("the segments are gone", listed, 0, 60, Some(60), Some(20..60)),
-            ("the log has their records", listed, 0, 20, Some(20), None),
-            ("the disk knows that they were deleted", listed, 150, 150, Some(100), None),
-            ("later uploads are gone too", listed, 150, 500, Some(100), Some(150..500)),
-            ("only later uploads are gone", listed, 150, 500, None, Some(150..500)),
-            ("the metadata has no list", unlisted, 0, 500, None, Some(20..500)),
-            ("the topic may not be tiered", RemoteLog::UNKNOWN, 10, 500, None, None),
+        let tiered = |offset| SavedStart { offset: Offset(offset), is_tiered: true };
+        let untiered = SavedStart { offset: Offset(10), is_tiered: false };
+        for (case, remote, saved_start, local, stored_end, expected) in [
+            ("the store has the list", listed, tiered(20), 60..600, Some(100), None),
+            ("the list is gone", listed, tiered(20), 60..600, None, Some(20..60)),
+            ("the log has its records", listed, tiered(20), 20..600, None, None),
+            ("the log is lost too", listed, SavedStart::default(), 0..0, None, Some(20..100)),
+            ("the disk knows that they were deleted", listed, tiered(150), 150..600, None, None),
+            ("later uploads are gone too", listed, tiered(150), 500..600, None, Some(150..500)),
+            ("only later uploads are gone", listed, tiered(20), 500..600, Some(100), Some(100..500)),
+            ("the metadata has no list", unlisted, SavedStart::default(), 500..600, None, Some(20..500)),
+            ("only the disk knows of tiering", RemoteLog::UNKNOWN, tiered(10), 500..600, None, Some(10..500)),
+            ("the topic may not be tiered", RemoteLog::UNKNOWN, untiered, 500..600, None, None),
         ] {
-            let log = LogHistory { remote: Some(remote), saved_start: Offset(saved), ..history(local_start, 600, &[]) };
-            let missing = log.find_missing_records(dropped.map(Offset));
+            let log = LogHistory { remote: Some(remote), saved_start, ..history(local.start, local.end, &[]) };
+            let missing = log.find_missing_records(stored_end.map(Offset));
             assert_eq!(missing.map(|range| range.start.0..range.end.0), expected, "{case}");
         }
     }

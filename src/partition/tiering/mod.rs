@@ -24,10 +24,12 @@ pub(super) mod plan;
 mod read;
 pub(super) mod restart;
 pub(super) mod restart_rules;
+pub(super) mod saved_start;
 pub(super) mod start_state;
 
 use std::sync::Arc;
 
+use self::saved_start::SavedStart;
 use super::state::{Partition, PartitionInner};
 use crate::base::ids::Offset;
 use crate::base::mutants::Mutant;
@@ -65,14 +67,13 @@ impl Partition {
         self.lock().remote
     }
 
-    /// Returns the start of the remote log that the checkpoint must save (T6).
-    pub fn remote_start(&self) -> Offset {
-        self.lock().remote_start
+    pub(crate) fn saved_start(&self) -> SavedStart {
+        self.lock().saved_start
     }
 
-    /// Gives a replica that has just been opened the [`Self::remote_start`] from its checkpoint.
-    pub(crate) fn recall_remote_start(&self, start: Offset) {
-        self.lock().remote_start = start;
+    /// Gives a replica that has just been opened the start from its checkpoint.
+    pub(crate) fn recall_start(&self, start: SavedStart) {
+        self.lock().saved_start = start;
     }
 
     /// Takes the remote log from the metadata. Call this before applying a role from the same image, so that a new
@@ -81,13 +82,7 @@ impl Partition {
         let remote = image.remote().live_log(self.topic, self.index);
         {
             let mut state = self.lock();
-            state.remote_start = match remote {
-                // Recovered metadata can lack deletions that this replica has seen.
-                Some(remote) if remote.is_recovered => state.remote_start,
-                Some(remote) => remote.start,
-                // The store may still have the deleted records. Only an unclean election can lower the log's start.
-                None => state.remote_start.min(state.log.log_start()),
-            };
+            state.saved_start = state.saved_start.follow(remote, state.log.log_start());
             if state.remote == remote {
                 return;
             }

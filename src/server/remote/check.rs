@@ -183,7 +183,7 @@ impl Checker<'_> {
             Ok(value) => return Ok(Some(value)),
             Err(RemoteError::Missing(key)) => self.report(key, "missing".to_owned()),
             Err(RemoteError::Corrupt { key, reason }) => self.report(key, format!("corrupt: {reason}")),
-            Err(error @ RemoteError::Unavailable(_)) => return Err(error),
+            Err(error @ (RemoteError::Unavailable(_) | RemoteError::Undecided(_))) => return Err(error),
         }
         Ok(None)
     }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::base::ids::{BootstrapId, LogState, Offset, PartitionIndex, TopicId};
 use crate::broker::storage::copies::PartitionKey;
 use crate::log::{EndEstimate, LastShutdown, Manifest, TxnIndexCount};
-use crate::partition::Partition;
+use crate::partition::{Partition, SavedStart};
 
 /// The position of a log directory in `log.dirs`.
 pub type DiskIndex = usize;
@@ -83,7 +83,7 @@ pub(super) struct SavedOffsets {
     pub high_watermark: Offset,
     pub cleaned_to: Offset,
     /// The start of a tiered partition, which the log's own files do not show.
-    pub remote_start: Offset,
+    pub start: SavedStart,
     pub txn_indexes: TxnIndexCount,
 }
 
@@ -92,8 +92,8 @@ impl SavedOffsets {
     pub fn of(partition: &Partition) -> Self {
         let [high_watermark, recovery_point, log_start, cleaned_to] = partition.checkpoint();
         let txn_indexes = partition.count_txn_indexes(log_start..recovery_point);
-        let remote_start = partition.remote_start();
-        Self { log_start, recovery_point, high_watermark, cleaned_to, remote_start, txn_indexes }
+        let start = partition.saved_start();
+        Self { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes }
     }
 }
 

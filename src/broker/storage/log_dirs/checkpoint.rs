@@ -4,7 +4,7 @@
 //! cluster <identity>
 //! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash>
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
-//!     <high watermark> <cleaned to> <remote start> <aborts in sealed segments> <aborts in the last segment>
+//!     <high watermark> <cleaned to> <start> <tiered|local> <aborts in sealed segments> <aborts in the last segment>
 //!     <origin> <end epoch>/<end offset>/<bytes> [start-unknown]
 //! crc <checksum>
 //! ```
@@ -18,6 +18,7 @@ use std::path::Path;
 use super::catalog::{DiskIndex, Entry, Place, SavedOffsets};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, LogState, Offset, PartitionIndex};
 use crate::log::{EndEstimate, LastShutdown, LogError, Manifest, TxnIndexCount};
+use crate::partition::SavedStart;
 
 /// The word that a checkpoint stores for each kind of shutdown. The words are part of the file format.
 const SHUTDOWNS: [(LastShutdown, &str); 3] =
@@ -60,9 +61,9 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
     let name = if entry.name.contains(char::is_whitespace) { "?" } else { &entry.name };
     write!(text, "{name} {partition} {topic} {generation} {} {shutdown}", entry.state.name())?;
 
-    let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, remote_start, txn_indexes } =
-        entry.offsets;
-    write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to} {remote_start}")?;
+    let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes } = entry.offsets;
+    write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to}")?;
+    write!(text, " {} {}", start.offset, if start.is_tiered { "tiered" } else { "local" })?;
     write!(text, " {} {}", txn_indexes.sealed, txn_indexes.in_last)?;
     match entry.origin {
         Some(origin) => write!(text, " {origin}")?,
@@ -114,7 +115,8 @@ fn parse_run<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<RunStamp> 
 fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     let without_flag = line.strip_suffix(START_UNKNOWN);
     let fields: Vec<&str> = without_flag.unwrap_or(line).split(' ').collect();
-    let [name, partition, topic, generation, state, shutdown, offsets @ .., sealed, in_last, origin, end] = &fields[..]
+    let [name, partition, topic, generation, state, shutdown, offsets @ .., tier, sealed, in_last, origin, end] =
+        &fields[..]
     else {
         return None;
     };
@@ -126,9 +128,10 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     entry.shutdown = SHUTDOWNS.iter().find(|(_, name)| name == shutdown)?.0;
 
     let offsets: Vec<Offset> = offsets.iter().map(|offset| offset.parse().ok().map(Offset)).collect::<Option<_>>()?;
-    let [log_start, recovery_point, high_watermark, cleaned_to, remote_start] = offsets[..] else { return None };
+    let [log_start, recovery_point, high_watermark, cleaned_to, start] = offsets[..] else { return None };
+    let start = SavedStart { offset: start, is_tiered: *tier == "tiered" };
     let txn_indexes = TxnIndexCount { sealed: sealed.parse().ok()?, in_last: in_last.parse().ok()? };
-    entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, remote_start, txn_indexes };
+    entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes };
     if *origin != "-" {
         entry.origin = Some(origin.parse().ok()?);
     }
@@ -152,7 +155,7 @@ mod tests {
         let open = Entry::new(manifest, "crc".into(), 0, Place::Top);
         let offsets = SavedOffsets { recovery_point: Offset(8), high_watermark: Offset(7), ..SavedOffsets::default() };
         let kept = Entry {
-            offsets: SavedOffsets { remote_start: Offset(3), ..offsets },
+            offsets: SavedOffsets { start: SavedStart { offset: Offset(3), is_tiered: true }, ..offsets },
             is_start_unknown: true,
             shutdown: LastShutdown::CleanStop,
             origin: Some(BootstrapId(Uuid([1; 16]))),

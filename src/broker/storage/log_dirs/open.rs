@@ -211,7 +211,7 @@ impl LogDirs {
         }
 
         let partition = request.host(opened.log, found, offsets.high_watermark);
-        partition.recall_remote_start(offsets.remote_start);
+        partition.recall_start(offsets.start);
         if let Some(error) = opened.damage {
             partition.report_loss(error);
         }

@@ -267,9 +267,14 @@ impl Scan<'_> {
             let high_watermark = log_start;
             let cleaned_to = log_start;
             let txn_indexes = TxnIndexCount::UNKNOWN;
-            let remote_start = Offset(0);
-            entry.offsets =
-                SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, remote_start, txn_indexes };
+            entry.offsets = SavedOffsets {
+                log_start,
+                recovery_point,
+                high_watermark,
+                cleaned_to,
+                txn_indexes,
+                ..SavedOffsets::default()
+            };
             entry.is_start_unknown = recalled.is_none();
             entry.distrust(LogState::Truncated);
         }

@@ -388,17 +388,6 @@ fn a_replica_needs_no_store_once_its_remote_records_are_given_up() {
 }
 
 #[test]
-fn a_replica_remembers_a_deletion_after_the_remote_log_is_removed() {
-    let replica = Replica::with_records(REMOTE_EPOCH, batches(PRODUCER, 4));
-    replica.partition.on_watermarks(STREAM, Watermarks { high_watermark: REMOTE_END, log_start: Offset(2) });
-    for (saved, expected) in [(1, 1), (3, 2)] {
-        replica.partition.recall_remote_start(Offset(saved));
-        replica.partition.update_remote_log(&Image::default());
-        assert_eq!(replica.partition.remote_start(), Offset(expected), "offsets from the log's start on are in use");
-    }
-}
-
-#[test]
 fn the_epoch_file_has_the_start_once_the_remote_log_is_removed() {
     let replica = Replica::with_records(REMOTE_EPOCH, batches(PRODUCER, 4));
     replica.partition.on_watermarks(STREAM, Watermarks { high_watermark: REMOTE_END, log_start: Offset(2) });

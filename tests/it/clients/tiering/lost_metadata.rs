@@ -18,11 +18,11 @@ use crate::process::poll_until;
 fn back_up_plain_topic(cluster: &Cluster) -> String {
     create_topic(&cluster.client(), JOBS, (1, 1), &SEGMENT_SETTINGS);
     wait_for_output(cluster, 1, &format!("topic describe {JOBS}"), 0, JOBS);
-    back_up(cluster)
+    back_up(cluster, "backup")
 }
 
-fn back_up(cluster: &Cluster) -> String {
-    let backup = cluster.data_directory(1).join("backup").display().to_string();
+fn back_up(cluster: &Cluster, name: &str) -> String {
+    let backup = cluster.data_directory(1).join(name).display().to_string();
     json(cluster, 1, &format!("metadata backup {backup}"));
     backup
 }
@@ -101,19 +101,23 @@ fn deleted_records_stay_deleted_after_older_metadata_is_restored() {
 fn a_recovery_gives_up_no_record_while_the_bucket_is_incomplete() {
     let store = Store::new();
     let mut cluster = store.start_node(&[]);
-    let topic = Topic::create_tiered(&cluster, 3);
-    store.wait_for_segments(2);
-    let backup = back_up(&cluster);
-    cluster.stop(1);
+    let before_tiering = back_up_plain_topic(&cluster);
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} --config remote.storage.enable=true"), 0, "");
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(3);
+    topic.wait_until_tiered();
+    let after_uploads = back_up(&cluster, "later-backup");
 
-    let partition = store.list_with("list")[0].parent().unwrap().to_owned();
-    let aside = cluster.data_directory(1).join("aside");
-    fs::rename(&partition, &aside).unwrap();
-    restore_and_restart(&mut cluster, &backup);
-    wait_for_adoption_request(&cluster, "none of the records from offset 0 to 20");
+    for backup in [after_uploads, before_tiering] {
+        cluster.stop(1);
+        let lists = store.list_with("list");
+        lists.iter().for_each(|list| fs::rename(list, list.with_extension("aside")).unwrap());
+        restore_and_restart(&mut cluster, &backup);
+        wait_for_adoption_request(&cluster, "has the records from offset 0 to 20");
 
-    fs::rename(&aside, &partition).unwrap();
-    topic.wait_for_start(0);
+        lists.iter().for_each(|list| fs::rename(list.with_extension("aside"), list).unwrap());
+        topic.wait_for_start(0);
+    }
 }
 
 #[test]
