@@ -18,7 +18,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::draft::Draft;
-use super::{NewTopic, Rejection, RejectionCode, deleted_topics, remote_guards, topics};
+use super::{NewTopic, Rejection, RejectionCode, deleted_topics, remote_guards, remote_store, topics};
 use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
 use crate::metadata::configs::{ConfigName, ConfigScope, ConfigValue, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
@@ -154,6 +154,7 @@ fn record_logs(draft: &mut Draft<'_>, topic: TopicId, logs: Vec<(PartitionIndex,
 /// Makes the leaders of the partitions from `first` on look for remote records that only lost metadata has known.
 pub(super) fn expect_lost_logs(draft: &mut Draft<'_>, topic: TopicId, first: PartitionIndex) {
     if draft.image().remote().store().is_some() {
+        remote_store::withdraw_acceptance(draft);
         let logs = draft.image().unknown_remote_logs(topic, first);
         record_logs(draft, topic, logs);
     }

@@ -179,6 +179,13 @@ fn has_url(draft: &Draft<'_>, node: NodeId) -> bool {
 }
 
 /// Records what `change` returns, unless that is `None` because the command is outdated.
+/// Makes new searches wait for an operator again. An earlier acceptance was meant for the leaders that waited then.
+pub(super) fn withdraw_acceptance(draft: &mut Draft<'_>) {
+    change_store(draft, |store| {
+        (store.accepted_before > 0).then(|| RemoteStore { accepted_before: 0, ..store.clone() })
+    });
+}
+
 fn change_store(draft: &mut Draft<'_>, change: impl FnOnce(&RemoteStore) -> Option<RemoteStore>) {
     if let Some(store) = draft.image().remote().store().and_then(change) {
         draft.record(MetadataRecord::Remote(RemoteRecord::StoreSet(Arc::new(store))));

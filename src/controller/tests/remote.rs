@@ -674,10 +674,19 @@ fn an_adopted_stray_looks_for_its_objects_and_a_purged_one_loses_them() {
             partitions: Some(1),
         })
     };
+    site.apply(&Command::Remote(RemoteCommand::TakeRemoteStore {
+        node: NodeId(1),
+        number: 100,
+        token: 9,
+        has_takeover: false,
+        adopts_uploads: true,
+    }));
+    assert_eq!(site.store().accepted_before, 100);
     site.report_stray(adopted);
     assert_eq!(site.run(&adopt(&[ENABLE, COMPACT])).map(drop), REFUSED);
     assert_eq!(site.run(&adopt(&[ENABLE])), Ok(true));
     assert_eq!(site.log(adopted), Some(RemoteLog::UNKNOWN));
+    assert_eq!(site.store().accepted_before, 0, "the operator has not accepted what this search finds");
     site.apply(&site.change(adopted, RemoteAction::Confirm));
     assert_eq!(site.log(adopted), None);
 

@@ -38,7 +38,7 @@ struct LogHistory {
 pub(crate) enum RecoveredList {
     Newer(SegmentList, RemoteSegments),
     Unchanged,
-    /// The lost metadata has given up the segments, and the keeper has deleted them. The records now begin at `start`.
+    /// The store no longer has the list that the metadata names. The records now begin at `start`.
     Deleted {
         start: Offset,
     },
@@ -51,7 +51,6 @@ pub(crate) async fn find_recovered_list(
 ) -> Result<RecoveredList, RemoteError> {
     let bucket = access.bucket()?;
     let (objects, takeovers, history) = survey(access, &bucket, partition).await?;
-    let start = history.start_after_deletion(&objects);
     let listed_end = history.find_listed_end(&objects);
     let key = (partition.topic, partition.index);
     let newer = Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, false)).await?;
@@ -66,7 +65,7 @@ pub(crate) async fn find_recovered_list(
              gone for good"
         )));
     }
-    Ok(match (newer, start) {
+    Ok(match (newer, history.start_without_list().filter(|_| listed_end.is_none())) {
         (Some((list, segments)), _) => RecoveredList::Newer(list, segments),
         (None, Some(start)) => RecoveredList::Deleted { start },
         (None, None) => RecoveredList::Unchanged,
@@ -289,13 +288,9 @@ impl LogHistory {
         (start < end).then_some(start..end)
     }
 
-    /// Returns the new start if `objects` has nothing left of the remote segments. If only some are missing, that is
-    /// damage, which an operator can repair.
-    fn start_after_deletion(&self, objects: &[RemoteObject]) -> Option<Offset> {
+    /// Returns the start that the partition has if it gives up the segment list that the metadata names.
+    fn start_without_list(&self) -> Option<Offset> {
         let remote = self.remote.filter(|remote| remote.segments.is_some())?;
-        if objects.iter().filter_map(|object| object.name).any(|(id, _)| Some(id) <= remote.version) {
-            return None;
-        }
 
         // Switching tiering off keeps the local records. But no uploaded offset may be assigned again (T6).
         let end = remote.end();
@@ -566,18 +561,21 @@ mod tests {
         let version = list().version;
         let segments = Some(RemoteSegments { end: Offset(100), ..RemoteSegments::default() });
         let remote = Some(RemoteLog { start: Offset(20), version: Some(version), segments, ..RemoteLog::default() });
-        for (case, (start, end), index, expected) in [
-            ("an object is left", (60, 120), 7, None),
-            ("an older object is left", (60, 120), 6, None),
-            ("the log has some of the records", (60, 120), 8, Some(60)),
-            ("the log has deleted records", (0, 120), 8, Some(20)),
-            ("the log starts later", (110, 120), 8, Some(100)),
-            ("the log is too short", (60, 90), 8, Some(100)),
+        for (case, (start, end), expected) in [
+            ("the log has some of the records", (60, 120), 60),
+            ("the log has deleted records", (0, 120), 20),
+            ("the log starts later", (110, 120), 100),
+            ("the log is too short", (60, 90), 100),
         ] {
-            let name = Some((UploadId { index: MetadataIndex(index), ..version }, ObjectKind::Summary));
-            let objects = [RemoteObject { key: String::new(), size: 1, name }];
             let log = LogHistory { remote, ..history(start, end, &[]) };
-            assert_eq!(log.start_after_deletion(&objects), expected.map(Offset), "{case}");
+            assert_eq!(log.start_without_list(), Some(Offset(expected)), "{case}");
+        }
+
+        // The segments are of no use without their list.
+        let log = LogHistory { remote, ..history(60, 120, &[]) };
+        for (kind, expected) in [(ObjectKind::List, Some(Offset(100))), (ObjectKind::Summary, None)] {
+            let objects = [RemoteObject { key: String::new(), size: 1, name: Some((version, kind)) }];
+            assert_eq!(log.find_listed_end(&objects), expected);
         }
     }
 
