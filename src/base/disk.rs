@@ -10,7 +10,6 @@
 
 use std::fmt;
 use std::io::{self, IoSlice};
-use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
@@ -139,23 +138,11 @@ pub trait File: Send + Sync + 'static {
         Ok(self.len()? == 0)
     }
 
-    /// Advises the kernel to start writing the dirty pages in `range`, and to drop the clean ones from the page cache.
-    /// A dirty page stays cached, unless its write ends during the call. Blocks while the device's queue is full.
-    ///
-    /// This makes nothing durable. It reports no write error either, so the next `sync_data` still does.
-    fn release_pages(&self, _range: Range<u64>) -> io::Result<()> {
-        Ok(())
-    }
-
     /// Returns the file descriptor for use with `sendfile`, or `None` if the file is simulated.
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         None
     }
 }
-
-/// The largest unit in which Linux caches and writes a file on common machines (a folio). Each end of a range for
-/// [`File::release_pages`] should be a multiple of it, so that the call affects no data outside the range.
-pub(crate) const MAX_FOLIO_BYTES: u64 = if cfg!(test) { 1024 } else { 2 << 20 };
 
 /// A byte range of an open file. The range stays readable after the file is deleted.
 #[derive(Clone)]

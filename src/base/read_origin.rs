@@ -21,9 +21,6 @@ pub(crate) trait FileOwner: Send + Sync + 'static {
 
     /// Handles the failure of a read that was prepared when the owner's files had the given version.
     fn on_read_error(&self, version: u64, error: &io::Error);
-
-    /// Handles a range that was missing from the page cache, and has just been loaded. May block on disk I/O.
-    fn on_loaded(&self, _range: &FileRange) {}
 }
 
 /// The owner of a file range, and the version that the owner's files had when the range was located.
@@ -36,11 +33,9 @@ pub struct ReadOrigin {
 }
 
 impl ReadOrigin {
-    /// Reads `range` into the page cache, and notifies the owner of the outcome. Blocks on disk I/O.
+    /// Reads `range` into the page cache, and notifies the owner if that fails. Blocks on disk I/O.
     pub(crate) fn load(&self, range: &FileRange) -> io::Result<()> {
-        range.load().inspect_err(|error| self.owner.on_read_error(self.version, error))?;
-        self.owner.on_loaded(range);
-        Ok(())
+        range.load().inspect_err(|error| self.owner.on_read_error(self.version, error))
     }
 }
 

@@ -61,7 +61,6 @@ impl EffectRunner {
                     let broker = self.broker.clone();
                     self.in_flight.push(Box::pin(async move { broker.flush(partition).await }));
                 }
-                PartitionEffect::WriteBack(partition) => self.start_write_back(&partition),
                 PartitionEffect::DiskFailed(partition, cause) => self.handle_failure(partition, move |broker, it| {
                     broker.storage().fail_log_dir(broker.storage().log_dirs.disk_of(it), &cause.to_string());
                 }),
@@ -108,20 +107,6 @@ impl EffectRunner {
         if !proposals.is_empty() {
             self.in_flight.push(Box::pin(propose(self.broker.clone(), proposals)));
         }
-    }
-
-    fn start_write_back(&self, partition: &Arc<Partition>) {
-        let workers = self.broker.storage().workers_of(partition);
-        let worker = workers.write_back(&*self.broker.world().executor, &partition.log_dir());
-
-        // A queued job must not keep the files of a deleted partition open.
-        let partition = Arc::downgrade(partition);
-        let job: Job = Box::new(move || {
-            if let Some(partition) = partition.upgrade() {
-                partition.start_write_back();
-            }
-        });
-        self.in_flight.push(Box::pin(async move { worker.submit(job).await }));
     }
 
     /// Runs `handle` on the worker that handles the failures of the partition's disk.

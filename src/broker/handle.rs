@@ -116,19 +116,9 @@ impl Broker {
         &self.0.context.world
     }
 
-    /// Returns the bytes that this broker has advised the kernel to drop after cold reads.
-    pub(crate) fn dropped_cold_bytes(&self) -> u64 {
-        self.0.context.dropped_cold_bytes()
-    }
-
     /// Returns the number of reports of transactions that may have been committed, but are open or were aborted.
     pub(crate) fn unknown_outcomes(&self) -> &AtomicU64 {
         &self.0.context.unknown_outcomes
-    }
-
-    /// Returns the bytes that this broker has advised the kernel to write early.
-    pub(crate) fn written_back_bytes(&self) -> u64 {
-        self.0.context.written_back_bytes()
     }
 
     /// Lists who uses the memory for producer state on this broker.

@@ -78,9 +78,7 @@ impl RunningBroker {
         });
         let producer_memory = node.number(key!("dohle.producer.state.memory.bytes")).unsigned_abs();
         let context = BrokerContext::new(identity.node, world.clone()).with_reactors(reactors).with_remote(remote);
-        let context = context.with_write_back(node.number(key!("dohle.log.write.back.bytes")).unsigned_abs());
         let context = context.with_remote_cache(node.number(key!("dohle.remote.cache.bytes")).unsigned_abs());
-        let context = context.with_cold_drop_lag(node.number(key!("dohle.log.cold.drop.lag.bytes")).unsigned_abs());
         let context = Arc::new(context.with_producer_memory(producer_memory));
         let BrokerIdentity { directory: meta, cluster, data_dir, previous_run, mut registration, .. } = identity;
         let previous_epoch = previous_run.epoch;

@@ -45,10 +45,6 @@ pub(super) const STATIC: &[Key] = &scoped(
             "Policy that picks the replica from which a consumer reads. By default, consumers read from the leader. \
              With RackAwareReplicaSelector, they read from an in-sync replica in their client.rack.",
         ),
-        long("dohle.log.cold.drop.lag.bytes", 64 * MIB).at_least(0).doc(
-            "Distance from a log's end beyond which records that a consumer has read from the disk are dropped from \
-             the page cache afterwards, or 0 to keep them.",
-        ),
         boolean("dohle.log.dir.rebuild.enable", true).doc(
             "Whether the replicas in a log directory that fails are copied from their leaders to the broker's other \
              log directories, provided that these have enough free space. A damaged log is replaced in the same way.",
@@ -56,10 +52,6 @@ pub(super) const STATIC: &[Key] = &scoped(
         int("dohle.log.dir.stall.timeout.ms", 30_000).at_least(100).doc(
             "Time that a call to a log directory may take before the directory counts as stalled, and leadership \
              moves to other brokers.",
-        ),
-        long("dohle.log.write.back.bytes", 2 * MIB).at_least(0).doc(
-            "Bytes that a busy log appends before the broker advises the kernel to start writing them to disk, or 0 \
-             to leave that to the kernel. This evens out the writes, and does not change durability.",
         ),
         int("fetch.max.bytes", 55 * MIB).at_least(1024).doc("Maximum size of a Fetch response."),
         int("max.incremental.fetch.session.cache.slots", 1_000)

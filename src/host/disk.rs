@@ -2,8 +2,6 @@
 
 use std::fs;
 use std::io::{self, IoSlice, IoSliceMut};
-use std::num::NonZeroU64;
-use std::ops::Range;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
@@ -11,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::UNIX_EPOCH;
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags, StatVfs};
+use rustix::fs::{FallocateFlags, FlockOperation, OFlags, StatVfs};
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::process::{Resource, getrlimit};
 use tracing::info;
@@ -259,12 +257,6 @@ impl File for OpenFile {
 
     fn len(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
-    }
-
-    fn release_pages(&self, range: Range<u64>) -> io::Result<()> {
-        // The kernel would take a length of 0 for the rest of the file.
-        let Some(length) = NonZeroU64::new(range.end.saturating_sub(range.start)) else { return Ok(()) };
-        Ok(rustix::fs::fadvise(&self.file, range.start, Some(length), Advice::DontNeed)?)
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

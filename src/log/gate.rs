@@ -8,7 +8,6 @@
 //! a file, because the disk's workers may still have jobs when the last checkpoint has been written.
 
 use std::io::{self, ErrorKind, IoSlice};
-use std::ops::Range;
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::Arc;
@@ -338,10 +337,6 @@ impl File for GatedFile {
 
     fn len(&self) -> io::Result<u64> {
         self.meter.measure(&self.meter.others, || self.file.len())
-    }
-
-    fn release_pages(&self, range: Range<u64>) -> io::Result<()> {
-        self.meter.measure(&self.meter.others, || self.file.release_pages(range))
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {

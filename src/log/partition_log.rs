@@ -15,7 +15,7 @@ use super::segment::dir::SegmentDir;
 use super::segment::{AppendSummary, RollVerdict, Segment};
 use super::tail_cache::TailCache;
 use crate::base::clock::WallMillis;
-use crate::base::disk::{Disk, File};
+use crate::base::disk::Disk;
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset};
 use crate::base::mutants::Mutant;
 use crate::record::{Batch, BatchHeader};
@@ -182,11 +182,6 @@ impl Log {
             let largest = segment.largest().map(|entry| entry.timestamp);
             (segment.base(), segment.size(), largest)
         })
-    }
-
-    /// Returns the size of each segment, and its file if that is open, newest first. Makes no disk call.
-    pub(crate) fn newest_files(&self) -> impl Iterator<Item = (u64, Option<Arc<dyn File>>)> {
-        self.segments.iter().rev().map(|segment| (segment.size(), segment.file_if_open()))
     }
 
     /// Updates the topic settings, which take effect with the next append.

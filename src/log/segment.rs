@@ -416,7 +416,7 @@ impl Segment {
 
     /// Returns the `.log` file, and opens it if it was released or the disk's file cache has closed it.
     pub(super) fn open(&mut self, dir: &SegmentDir) -> Result<Arc<dyn File>, LogError> {
-        if let Some(file) = self.file_if_open() {
+        if let Some(file) = self.file.as_ref().and_then(KeptFile::get) {
             return Ok(file);
         }
         // A missing file that should have records is an error. Creating it again would hide their loss.
@@ -425,10 +425,6 @@ impl Segment {
         self.file = Some(dir.disk.keep_open(&file));
         self.closed_size = self.size;
         Ok(file)
-    }
-
-    pub(super) fn file_if_open(&self) -> Option<Arc<dyn File>> {
-        self.file.as_ref().and_then(KeptFile::get)
     }
 
     /// Opens the files that a read or a truncation of this segment uses. They stay open while the result is held.

@@ -55,15 +55,7 @@ pub struct BrokerContext {
     pub copy_throttle: ReassignmentThrottle,
     /// How often this broker has reported a transaction that may have been committed, but is open or aborted here.
     pub unknown_outcomes: AtomicU64,
-    /// The bytes that this broker has advised the kernel to write early.
-    pub(super) written_back_bytes: AtomicU64,
-    /// The bytes that a log appends between two write-backs, or `u64::MAX` if they are switched off.
-    pub(super) write_back_interval_bytes: u64,
     pub(super) read_workers: ReadWorkers,
-    /// The distance from the log end beyond which pages are dropped after a cold read, unless that is switched off.
-    pub(super) cold_drop_lag_bytes: Option<u64>,
-    /// The bytes that this broker has advised the kernel to drop after cold reads.
-    pub(super) dropped_cold_bytes: AtomicU64,
     decompression: OnceLock<Arc<FairWorkers>>,
     remote: Option<Arc<RemoteAccess>>,
     /// The event loops that run replication. Their tasks own this context, so strong references would form a cycle.
@@ -90,11 +82,7 @@ impl BrokerContext {
             producer_memory: ProducerMemory::new(u64::MAX),
             copy_throttle: ReassignmentThrottle::default(),
             unknown_outcomes: AtomicU64::default(),
-            written_back_bytes: AtomicU64::default(),
-            write_back_interval_bytes: u64::MAX,
             read_workers: ReadWorkers::default(),
-            cold_drop_lag_bytes: None,
-            dropped_cold_bytes: AtomicU64::default(),
             decompression: OnceLock::new(),
             remote: None,
             reactors: Vec::new(),
@@ -117,30 +105,12 @@ impl BrokerContext {
         Self { producer_memory: ProducerMemory::new(bytes), ..self }
     }
 
-    /// Sets the bytes that a log appends between two write-backs. With 0, which is the default, there are none.
-    pub(crate) fn with_write_back(self, bytes: u64) -> Self {
-        Self { write_back_interval_bytes: if bytes == 0 { u64::MAX } else { bytes }, ..self }
-    }
-
-    pub(crate) fn written_back_bytes(&self) -> u64 {
-        self.written_back_bytes.load(Ordering::Relaxed)
-    }
-
     /// Returns the workers that decompress batches for clients, whether the batches are new or stored.
     pub fn decompression(&self) -> &Arc<FairWorkers> {
         self.decompression.get_or_init(|| {
             let workers = (0..DECOMPRESSION_THREADS).map(|_| self.world.executor.worker("decompression"));
             Arc::new(FairWorkers::new(workers.collect()))
         })
-    }
-
-    /// Sets how far behind the log end cold reads drop their pages. With 0, which is the default, they never do.
-    pub(crate) fn with_cold_drop_lag(self, bytes: u64) -> Self {
-        Self { cold_drop_lag_bytes: (bytes > 0).then_some(bytes), ..self }
-    }
-
-    pub(crate) fn dropped_cold_bytes(&self) -> u64 {
-        self.dropped_cold_bytes.load(Ordering::Relaxed)
     }
 
     /// Sets the access to the store of tiered topics.

@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use super::state::Damage;
 use super::{Partition, PartitionEffect, PartitionError};
-use crate::base::disk::FileRange;
 use crate::base::executor::Worker;
 use crate::base::fair_queue::FairQueue;
 use crate::base::ids::Offset;
@@ -181,10 +180,6 @@ impl FileOwner for Partition {
 
     fn loader_turns(&self) -> Arc<FairQueue<Owner>> {
         self.read_turns()
-    }
-
-    fn on_loaded(&self, range: &FileRange) {
-        self.drop_pages_behind(range);
     }
 
     fn on_read_error(&self, version: u64, error: &io::Error) {

@@ -30,8 +30,6 @@ pub enum PartitionEffect {
     WakeAt(Arc<Partition>, Millis),
     /// Flushes the partition's log to disk.
     Flush(Arc<Partition>),
-    /// Calls `Partition::start_write_back` on a worker of the partition's disk.
-    WriteBack(Arc<Partition>),
     /// Marks the whole log directory as failed after a disk error (`broker/handle.rs`).
     DiskFailed(Arc<Partition>, LogError),
     /// Marks only this partition as failed, because its log failed but the disk did not (`broker/partitions.rs`).

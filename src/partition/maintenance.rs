@@ -223,11 +223,9 @@ impl Partition {
 
     /// Performs the first step of `flush`. The caller must run the result, and then call `finish_flush`.
     pub fn begin_flush(self: &Arc<Self>) -> Result<Flush, PartitionError> {
-        let now = self.context.now();
         self.with_state(|state, _| {
             state.maintenance.flush_requested = false;
             state.maintenance.flush_at = None;
-            state.maintenance.write_back.restart(now);
             Ok(state.log.begin_flush()?)
         })
     }

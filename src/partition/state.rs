@@ -16,7 +16,6 @@ use super::tiering::saved_start::SavedStart;
 use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
 use super::{AckSink, PartitionError, TopicSettings};
-use crate::base::disk::File;
 use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::base::ledger::{Charge, Owner};
 use crate::base::sync::Mutex;
@@ -99,8 +98,6 @@ pub(super) struct PartitionInner {
     pub(super) txn_watches: Watches,
     /// Whether a consumer may be waiting for records while this replica is a follower.
     pub(super) has_follower_readers: bool,
-    /// The consumers that read old records from the disk, with the most recent one last.
-    pub(super) cold_readers: Vec<ColdReader>,
     pub(super) maintenance: MaintenanceState,
     pub(super) saved_start: SavedStart,
     pub(super) tiering: TieringState,
@@ -130,7 +127,6 @@ pub(super) struct MaintenanceState {
     pub(super) flush_requested: bool,
     /// The deadline for flushing the oldest unflushed record.
     pub(super) flush_at: Option<Millis>,
-    pub(super) write_back: WriteBackProgress,
     /// Whether a maintenance run has been requested and has not started yet.
     pub(super) run_requested: bool,
     /// Whether the next run must write the epoch file. A reactor must not do that, as one request can trim many logs.
@@ -147,25 +143,6 @@ pub(super) struct MaintenanceState {
     pub(super) retention_check_at: Option<Millis>,
     /// The base offset of the active segment when compaction last failed or made no progress.
     pub(super) compaction_stalled_at: Option<Offset>,
-}
-
-/// The bytes at the log end that the kernel has not been advised to write yet (`write/write_back.rs`).
-#[derive(Default)]
-pub(super) struct WriteBackProgress {
-    /// The bytes that were appended since `counted_since`.
-    pub(super) appended_bytes: u64,
-    pub(super) counted_since: Millis,
-    /// The bytes before those, which were too close to the log end for the last write-back.
-    pub(super) left_bytes: u64,
-    /// Whether a write-back has been requested and has not started yet.
-    pub(super) is_requested: bool,
-}
-
-impl WriteBackProgress {
-    /// Excludes everything that has been appended so far from later write-backs.
-    pub(super) fn restart(&mut self, now: Millis) {
-        *self = Self { counted_since: now, is_requested: self.is_requested, ..Self::default() };
-    }
 }
 
 pub(super) enum Role {
@@ -228,14 +205,6 @@ pub(super) struct LeaderStream {
     pub(super) is_queued: bool,
     /// Whether the stream is queued to send its watermarks.
     pub(super) are_marks_queued: bool,
-}
-
-/// The place in a segment of a consumer that reads from the disk (`read/cold_pages.rs`).
-pub(super) struct ColdReader {
-    /// The segment's file. This reference only identifies it, and does not keep it open.
-    pub(super) file: Weak<dyn File>,
-    /// The first position that the consumer has read and whose page has not been dropped.
-    pub(super) cached_from: u64,
 }
 
 /// A DeleteRecords request that is waiting for all live replicas to delete the records below `before`.
@@ -302,7 +271,6 @@ impl Partition {
             watches: Watches::default(),
             txn_watches: Watches::default(),
             has_follower_readers: false,
-            cold_readers: Vec::new(),
             maintenance: MaintenanceState::default(),
             saved_start: SavedStart::default(),
             tiering: TieringState::default(),

@@ -53,14 +53,10 @@ pub fn write(services: &NodeServices, image: &Image, changes: &ChangeCounts, out
 
 fn write_disks(broker: &Broker, out: &mut Exposition) {
     let disks = broker.disk_statuses();
-    out.counter("dohle_log_cold_dropped_bytes_total", "Bytes released from the page cache after reads of old records.")
-        .value(broker.dropped_cold_bytes());
     out.gauge("dohle_stalled_log_dirs", "Log directories on this broker with a call that is past its deadline.")
         .value(disks.iter().filter(|disk| disk.is_stalled).count());
     out.gauge("dohle_damaged_replicas", "Replicas on this broker whose log is damaged.")
         .value(broker.damaged_replicas());
-    out.counter("dohle_log_write_back_bytes_total", "Bytes that this broker has advised the kernel to write early.")
-        .value(broker.written_back_bytes());
     let mut open_files = out.gauge("dohle_log_dir_open_files", "Files that are open in a log directory.");
     for disk in &disks {
         open_files.sample(&[("dir", &disk.path.display())], disk.stats.open_files);

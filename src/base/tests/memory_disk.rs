@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -35,7 +34,6 @@ struct DiskState {
     /// The number of bytes at the start of each file that are in the page cache, or `None` if all are.
     cached_bytes: Option<u64>,
     read_watcher: Option<ReadWatcher>,
-    released: Vec<Range<u64>>,
 }
 
 type ReadWatcher = Box<dyn Fn(&Path) + Send>;
@@ -137,11 +135,6 @@ impl MemoryDisk {
     /// Calls `watcher` with the file's path before every read. It must not use this disk.
     pub(crate) fn watch_reads(&self, watcher: impl Fn(&Path) + Send + 'static) {
         self.state().read_watcher = Some(Box::new(watcher));
-    }
-
-    /// Returns the ranges of all calls to `release_pages`, in order.
-    pub(crate) fn released(&self) -> Vec<Range<u64>> {
-        self.state().released.clone()
     }
 
     /// Leaves a file as Linux does after a failed sync: its unsynced bytes are readable, but no longer dirty.
@@ -385,11 +378,6 @@ impl File for MemoryFile {
     fn reserve(&self, length: u64) -> io::Result<()> {
         let is_full = self.disk.state().free_bytes.is_some_and(|free_bytes| (free_bytes as u64) < length);
         if is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
-    }
-
-    fn release_pages(&self, range: Range<u64>) -> io::Result<()> {
-        self.disk.state().released.push(range);
-        Ok(())
     }
 
     fn len(&self) -> io::Result<u64> {

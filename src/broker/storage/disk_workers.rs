@@ -3,7 +3,7 @@
 //! A worker is only a queue. It borrows a thread while it has a job, so idle workers cost almost nothing.
 
 use std::path::Path;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use tokio::sync::Notify;
 
@@ -18,7 +18,6 @@ const FLUSH_WORKERS: usize = 32;
 
 pub(crate) struct DiskWorkers {
     flush: Vec<FlushWorker>,
-    write_back: OnceLock<Arc<dyn Worker>>,
     pub checkpoint: Arc<dyn Worker>,
     /// Checks that the disk responds. It shares its threads with the checkpoint worker, but not its queue.
     pub probe: Arc<dyn Worker>,
@@ -41,7 +40,6 @@ impl DiskWorkers {
     pub fn new(executor: &dyn Executor, dir: &Path) -> Self {
         Self {
             flush: (0..FLUSH_WORKERS).map(|_| FlushWorker::new(executor.disk_worker("log-flush", dir))).collect(),
-            write_back: OnceLock::new(),
             checkpoint: executor.disk_worker("log-checkpoint", dir),
             probe: executor.disk_worker("log-checkpoint", dir),
             failures: executor.worker("log-checkpoint"),
@@ -58,11 +56,6 @@ impl DiskWorkers {
     pub fn flusher(&self, partition: &Partition) -> &FlushWorker {
         let hash = partition.topic.0.0.iter().fold(partition.index.0 as usize, |sum, byte| sum + usize::from(*byte));
         &self.flush[hash % self.flush.len()]
-    }
-
-    /// Returns the worker that starts write-backs, which the first call creates. No flush ever waits in its queue.
-    pub fn write_back(&self, executor: &dyn Executor, dir: &Path) -> Arc<dyn Worker> {
-        Arc::clone(self.write_back.get_or_init(|| executor.disk_worker("log-write-back", dir)))
     }
 
     pub fn request_maintenance(&self, partition: Arc<Partition>) {

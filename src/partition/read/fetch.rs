@@ -87,8 +87,6 @@ pub struct FetchResult {
     pub(crate) spec: FetchSpec,
     /// Set if the records and the search were dropped, so that `complete` must read the partition again.
     is_postponed: bool,
-    /// Set if the read was postponed because it had missed the page cache.
-    was_cold: bool,
 }
 
 impl FetchResult {
@@ -114,7 +112,6 @@ impl FetchResult {
     /// Drops the records and their files, and leaves the whole read to `complete`. Any number of reads can wait for a
     /// disk, so they must hold nothing while they wait.
     pub(crate) fn postpone(&mut self) {
-        self.was_cold |= matches!(self.records, ReadLocation::Cold(_));
         self.clear_records(self.spec.offset);
         self.is_postponed = true;
     }
@@ -144,13 +141,9 @@ impl FetchResult {
 
     /// Locates uncached records and looks up aborted transactions. Blocks on disk I/O.
     pub fn complete(mut self) -> Result<Self, PartitionError> {
-        let was_cold = self.was_cold;
         self = self.resume()?;
         if let ReadLocation::Measured(read, _) | ReadLocation::Cold(read) = self.records {
             self.records = read.locate().map_err(|error| self.partition.on_read_failed(self.version, error))?;
-        }
-        if was_cold && let ReadLocation::File(range, _) = &self.records {
-            self.partition.drop_pages_behind(range);
         }
         let until = match &self.records {
             ReadLocation::Memory(slice) => slice.next,
@@ -325,7 +318,6 @@ impl Partition {
             version: state.log.version(),
             spec: *spec,
             is_postponed: false,
-            was_cold: false,
         };
         // R7: an offset between the high watermark and the log end is valid, but has nothing to read yet.
         let is_early = spec.offset > limit && spec.offset <= state.log.log_end();

@@ -1,7 +1,6 @@
 //! The read path: fetches, change notifications for readers, and the memory budget for caching recent records.
 
 pub(crate) mod backlog;
-mod cold_pages;
 pub(crate) mod fetch;
 mod readers;
 pub(crate) mod tail_memory;

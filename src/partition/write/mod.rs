@@ -8,4 +8,3 @@ mod new_producers;
 pub(crate) mod produce;
 pub(crate) mod producer_memory;
 pub(crate) mod transactions;
-mod write_back;

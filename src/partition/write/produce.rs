@@ -368,7 +368,6 @@ impl PartitionInner {
             self.request_maintenance(partition, effects);
         }
         self.flush_after_append(partition, appended.rolled, moment.now, effects);
-        self.write_back_after_append(partition, appended.bytes, moment.now, effects);
         self.notify_followers(partition, effects);
         Ok(appended)
     }

@@ -435,7 +435,6 @@ impl BrokerParts {
             PartitionEffect::Maintenance(_) => {} // the tests run maintenance explicitly
             PartitionEffect::Tier(..) => {}       // these brokers have no controller and no store
             PartitionEffect::Restart(_) => panic!("the test machine has no remote store"),
-            PartitionEffect::WriteBack(partition) => partition.start_write_back(),
             PartitionEffect::DiskFull(_) => panic!("the test machine's disk is full"),
             PartitionEffect::DiskFailed(_, cause) => panic!("the test machine's disk failed: {cause}"),
             PartitionEffect::LogFailed(_, cause) => panic!("unexpected log failure: {cause}"),
