@@ -57,7 +57,7 @@ impl Bucket {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ListVerdict {
     Allowed,
-    /// An operator has declared that the list is this cluster's.
+    /// An operator has declared that the list is this cluster's, with a takeover or an acceptance.
     Accepted,
     /// An operator has given the list up.
     Rejected,

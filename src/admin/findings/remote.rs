@@ -170,9 +170,10 @@ fn parse_topic_id(key: &str) -> Option<TopicId> {
 }
 
 const WAITING_FOLLOWER_HINT: &str = "repair the node's access to the store, or the object that the reason names";
-const WAITING_LEADER_HINT: &str = "do what the reason says, or repair the node's access to the store. If the store is \
-    lost for good, switch the topic's tiering off, which gives up its remote records. After a recovery of the quorum, \
-    also create an empty store and run `dohle remote claim --accept-loss`. See docs/store-claims.md";
+const WAITING_LEADER_HINT: &str = "follow the advice in the reason, or repair the node's access to the store. If the \
+    store is lost for good, switch the topic's tiering off, which gives up its remote records. After a recovery of the \
+    quorum, also create an empty store and run `dohle remote claim --accept-loss --adopt-uploads`. See \
+    docs/store-claims.md";
 
 fn find_waits(state: &ClusterState) -> Vec<Finding> {
     let mut findings = Vec::new();

@@ -1,4 +1,4 @@
-//! What a replica saves about its partition's start, so that it survives the loss of the metadata (T6).
+//! The start that a replica saves in its checkpoint, so that it survives the loss of the metadata (T6).
 
 use crate::base::ids::Offset;
 use crate::metadata::remote::RemoteLog;

@@ -212,7 +212,7 @@ struct PlannedTake {
     takeover: Option<Arc<Image>>,
 }
 
-/// What an operator has decided about the uploads that the metadata lacks.
+/// An operator's decisions about the uploads that the metadata lacks.
 #[derive(Clone, Copy, Debug)]
 pub struct TakeOptions {
     /// Gives up the uploads for which no leader is looking.

@@ -128,9 +128,9 @@ pub async fn claim_when_needed(cluster: &Cluster, host: &NodeHost, broker: &Brok
         // The nodes take turns, because a claim cancels one that is still in progress.
         sleep(Duration::from_millis(1_000 + 700 * host.index as u64)).await;
         let Some(store) = broker.image().remote().store().cloned() else { continue };
-        let asks_operator = |error: String| error.contains("--adopt-uploads");
-        let is_asked = broker.store_waits().into_iter().filter_map(|wait| wait.error).any(asks_operator);
-        let is_recovered = (store.ownership != Ownership::Sole || is_asked) && cluster.replaced_metadata().is_some();
+        let needs_operator = |error: String| error.contains("--adopt-uploads");
+        let is_awaited = broker.store_waits().into_iter().filter_map(|wait| wait.error).any(needs_operator);
+        let is_recovered = (store.ownership != Ownership::Sole || is_awaited) && cluster.replaced_metadata().is_some();
 
         // A cluster that keeps inherited objects works normally, so it meets the remaining faults in that state.
         let has_inherited = store.ownership == Ownership::Sole && store.inherited_before.is_some();

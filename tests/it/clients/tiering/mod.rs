@@ -61,14 +61,14 @@ fn claim(cluster: &Cluster, command: &str) {
     poll_until("the claim succeeds", || dohle(cluster, 1, command), |(code, _)| *code == Some(0));
 }
 
-/// Waits until a leader asks for `dohle remote claim --adopt-uploads`, and gives this reason.
+/// Waits until a leader requests `dohle remote claim --adopt-uploads`, and gives this reason.
 #[track_caller]
 fn wait_for_adoption_request(cluster: &Cluster, reason: &str) {
-    let asks = |(_, text): &(Option<i32>, String)| {
+    let is_requested = |(_, text): &(Option<i32>, String)| {
         let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
         words.contains(reason) && words.contains("--adopt-uploads")
     };
-    poll_until("a leader waits for the operator", || dohle(cluster, 1, "status"), asks);
+    poll_until("a leader waits for the operator", || dohle(cluster, 1, "status"), is_requested);
 }
 
 /// Waits until `dohle remote check` reports problems with exactly these files, and returns its report.
