@@ -14,7 +14,6 @@ mod store_check;
 mod suggestions;
 
 use std::io;
-use std::process::ExitCode;
 
 use clap::{Command, CommandFactory, Parser, Subcommand};
 
@@ -80,14 +79,19 @@ enum CliCommand {
     KafkaTools(kafka_tools::links::KafkaToolsArgs),
 }
 
-impl From<Exit> for ExitCode {
+impl From<Exit> for u8 {
     fn from(exit: Exit) -> Self {
-        Self::from(exit as u8)
+        exit as Self
     }
 }
 
+/// Runs the command that the process arguments select, and ends the process.
+pub fn main() -> ! {
+    host::exit(run())
+}
+
 /// Parses the process arguments, runs the selected command and returns its exit code.
-pub fn main() -> ExitCode {
+fn run() -> u8 {
     let colours = Colours { out: host::stdout_has_colour(), err: host::stderr_has_colour() };
     let mut console = Console { out: Box::new(io::stdout()), err: Box::new(io::stderr()), colours };
     if let Some(exit) = kafka_tools::run_if_selected(&mut console) {
@@ -110,7 +114,7 @@ pub fn main() -> ExitCode {
     };
     let exit = match cli.command {
         CliCommand::Server(args) => server::run(&args, &host::world(), &mut console),
-        CliCommand::Dev(args) => return ExitCode::from(dev::run(&args, &host::world(), &mut console)),
+        CliCommand::Dev(args) => return dev::run(&args, &host::world(), &mut console),
         CliCommand::Lab(args) => lab::run(&args, &host::world(), &mut console),
         CliCommand::LabNode(args) => lab::run_node(&args, &host::world(), &mut console),
         CliCommand::Busy(args) => lab::run_busy(&args, &mut console),

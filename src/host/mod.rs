@@ -38,8 +38,8 @@ pub(crate) use executor::control_runtime;
 pub(crate) use links::link_executable;
 pub(crate) use new_file::{check_creatable, is_name_taken, write_new_private_file};
 pub(crate) use process::{
-    absolute, arguments, cpu_count, environment, handle_sighup, hostname, is_interactive, is_owned_by_user, is_running,
-    notify_supervisor, raise_open_files_limit, resident_bytes, temp_dir, terminate, wait_for_sighup,
+    absolute, arguments, cpu_count, environment, exit, handle_sighup, hostname, is_interactive, is_owned_by_user,
+    is_running, notify_supervisor, raise_open_files_limit, resident_bytes, temp_dir, terminate, wait_for_sighup,
     wait_for_stop_signal, write_back_times,
 };
 pub use process::{cpu_time, id};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -50,6 +50,16 @@ pub(crate) fn hostname() -> Option<String> {
 /// Returns the id of this process.
 pub fn id() -> u32 {
     std::process::id()
+}
+
+/// Ends the process without running the exit handlers of the C library.
+///
+/// Those handlers destroy RocksDB's global objects. A worker may still be using or closing the metadata store, and would
+/// then abort the process. Nobody waits for the workers, because a disk may hang.
+pub(crate) fn exit(code: u8) -> ! {
+    // The command has already decided its exit code, and a closed pipe does not change it.
+    let _ = io::stdout().flush();
+    signal_hook::low_level::exit(code.into())
 }
 
 /// Raises the soft limit on open files to the hard limit. The default soft limit is often low only for the sake of
