@@ -44,6 +44,7 @@ pub use lifecycle::{BrokerIdentity, RunningBroker};
 pub use partitions::{OfflineReplica, Partitions};
 pub(crate) use share::{Acquisition, Confirmation, DeadLetterPolicy, PendingCreation, SessionGuard, ShareSession};
 pub use storage::directory_queue::DirectoryWork;
+pub(crate) use storage::disk_tasks::PendingCheckpoint;
 pub(crate) use storage::log_dirs::{DiskCondition, LogDirReport};
 pub use storage::log_dirs::{
     LogDirs, LogDirsOwner, MissingLogDir, PreviousRun, Relocation, check_for_missing_log_dirs,

@@ -172,17 +172,13 @@ impl Restart {
 
     /// Commits the segment list that the recovered metadata has lost, drops one that was deleted since, or confirms it.
     async fn adopt(&self, remote: RemoteLog, leader_epoch: LeaderEpoch) -> Result<(), StepError> {
-        let Some(found) = self.search(remote).await? else { return Ok(()) };
-
-        // T6: the recovered metadata may lack deletions that this replica has seen.
-        let saved_start = self.on_worker(|_, partition| partition.saved_start().offset).await;
+        let Some((found, start)) = self.search(remote).await? else { return Ok(()) };
         let action = match found {
             // This leader's records would follow ones of a later epoch.
             RecoveredList::Newer(list, _) if list.leader_epoch >= leader_epoch => {
                 return Err(StepError::LaterEpoch(list.leader_epoch));
             }
             RecoveredList::Newer(list, segments) => {
-                let start = list.start.max(saved_start);
                 let uploaded = RemoteLog { start, segments: Some(segments), ..RemoteLog::default() };
                 if self.on_worker(move |_, partition| partition.is_compacted_copy_of(uploaded)).await {
                     RemoteAction::Confirm
@@ -191,16 +187,13 @@ impl Restart {
                     RemoteAction::Commit { previous: remote.version, version, start, segments: Some(segments) }
                 }
             }
-            RecoveredList::Deleted { start } => match remote.version {
-                Some(version) => {
-                    let start = start.max(saved_start);
-                    RemoteAction::Commit { previous: Some(version), version, start, segments: None }
-                }
+            RecoveredList::Deleted => match remote.version {
+                Some(version) => RemoteAction::Commit { previous: Some(version), version, start, segments: None },
                 None => return Ok(()), // the metadata has changed since this step was planned
             },
             // The step then runs again. A placeholder needs no start, because it is dropped in favour of the local log.
-            RecoveredList::Unchanged if saved_start > remote.start && !remote.is_placeholder() => {
-                RemoteAction::AdvanceStart(saved_start)
+            RecoveredList::Unchanged if start > remote.start && !remote.is_placeholder() => {
+                RemoteAction::AdvanceStart(start)
             }
             RecoveredList::Unchanged => RemoteAction::Confirm,
         };
@@ -239,7 +232,7 @@ impl Restart {
 
     /// Compares `remote` with the store. Returns `None` if the metadata has replaced it in the meantime, because a turn
     /// can take hours to come while many replicas wait for a store that does not respond.
-    async fn search(&self, remote: RemoteLog) -> Result<Option<RecoveredList>, StepError> {
+    async fn search(&self, remote: RemoteLog) -> Result<Option<(RecoveredList, Offset)>, StepError> {
         let access = self.access()?;
         let partition = Arc::clone(&self.partition);
         let mut search = Box::pin(self.read_store(async move { find_recovered_list(&access, &partition).await }));

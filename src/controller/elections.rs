@@ -16,7 +16,7 @@
 
 use super::draft::{Changes, Draft};
 use super::election_rule::{self, Basis, Contest, Replica, Unclean, Verdict};
-use super::{PartitionOutcome, Rejection, RejectionCode};
+use super::{PartitionOutcome, Rejection, RejectionCode, remote};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
@@ -400,10 +400,22 @@ pub(super) fn report_logs(
     epoch: BrokerEpoch,
     log_reports: &Arc<LogReports>,
 ) -> Result<(), Rejection> {
-    if draft.node(node, epoch)?.log_reports != *log_reports {
-        draft.record(MetadataRecord::NodeLogReports { node, log_reports: Arc::clone(log_reports) });
-        retry_leaderless(draft, node);
+    let previous = Arc::clone(&draft.node(node, epoch)?.log_reports);
+    if previous == *log_reports {
+        return Ok(());
     }
+    draft.record(MetadataRecord::NodeLogReports { node, log_reports: Arc::clone(log_reports) });
+
+    // A repeated report does not count, because an operator may have ended the search that it has begun.
+    let image = draft.image();
+    let awaits_recovery = |(topic, index): &(TopicId, PartitionIndex)| {
+        image.topics().get(*topic).and_then(|it| it.partition(*index)).is_some_and(|it| it.state.awaits_recovery)
+    };
+    let new = log_reports.iter().filter(|(key, report)| previous.get(key) != Some(report) && awaits_recovery(key));
+    let starts: Vec<_> = new.map(|(key, report)| (*key, report.saved_start)).collect();
+    remote::recall_starts(draft, starts);
+
+    retry_leaderless(draft, node);
     Ok(())
 }
 

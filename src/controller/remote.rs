@@ -23,6 +23,7 @@ use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionInde
 use crate::metadata::configs::{ConfigName, ConfigScope, ConfigValue, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::metadata::remote::{Ownership, RemoteLog, RemoteRecord, RemoteSegments, UploadId};
+use crate::metadata::saved_start::SavedStart;
 use crate::metadata::{Image, MetadataRecord};
 
 /// A leader's request to change the remote log of one partition.
@@ -160,6 +161,29 @@ pub(super) fn expect_lost_logs(draft: &mut Draft<'_>, topic: TopicId, first: Par
     }
 }
 
+/// Records the starts that replicas have saved from lost metadata, so that the leader knows them all (T6).
+///
+/// A replica that was tiered also begins a search where the recovered metadata expects none, as when no broker has been
+/// given the store's URL again.
+pub(super) fn recall_starts(
+    draft: &mut Draft<'_>,
+    starts: impl IntoIterator<Item = ((TopicId, PartitionIndex), SavedStart)>,
+) {
+    let image = draft.image();
+    let mut changed: BTreeMap<TopicId, BTreeMap<PartitionIndex, Option<RemoteLog>>> = BTreeMap::new();
+    for ((topic, index), saved_start) in starts {
+        let pending = changed.get(&topic).and_then(|logs| logs.get(&index)).copied().flatten();
+        let current = pending.or_else(|| image.remote().live_log(topic, index));
+        let log = current.or_else(|| saved_start.is_tiered.then(|| image.placeholder(topic, index)));
+        if let Some(log) = log.filter(|log| log.is_recovered && saved_start > log.saved_start) {
+            changed.entry(topic).or_default().insert(index, Some(RemoteLog { saved_start, ..log }));
+        }
+    }
+    for (topic, logs) in changed {
+        record_logs(draft, topic, logs.into_iter().collect());
+    }
+}
+
 /// Orders the deletion of whatever the store has of a topic that only lost metadata has known.
 pub(super) fn purge_lost_topic(draft: &mut Draft<'_>, topic: TopicId) {
     if draft.image().remote().store().is_some() {
@@ -192,7 +216,7 @@ pub(super) fn restore_topic(
         if let Some(segments) = log.segments {
             leader_epoch = leader_epoch.max(LeaderEpoch(segments.last_epoch.0.saturating_add(1)));
         }
-        logs.push((index, Some(RemoteLog { is_recovered: false, ..log })));
+        logs.push((index, Some(log.confirmed())));
     }
     if deleted_topics::exceeds_epoch_limit(draft, leader_epoch) {
         let reason = format!("topic {name} has used up its leader epochs, so it cannot be restored");

@@ -90,9 +90,9 @@ pub(super) fn gives_up_records(image: &Image, topic: TopicId) -> bool {
 /// Returns what remains of a log for which no newer segment list will be adopted.
 pub(super) fn confirm(log: RemoteLog) -> Option<RemoteLog> {
     if log.is_placeholder() {
-        return log.version.map(|_| RemoteLog { is_removed: true, is_recovered: false, ..log });
+        return log.version.map(|_| RemoteLog { version: log.version, is_removed: true, ..RemoteLog::default() });
     }
-    Some(RemoteLog { is_recovered: false, ..log })
+    Some(log.confirmed())
 }
 
 /// Lets the leaders of a topic go on without the store, because an operator has given up its remote records.

@@ -72,6 +72,8 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     let existing = image.topics().get(topic);
     let first = PartitionIndex(existing.map_or(0, Topic::partition_count) as i32);
     let mut partitions = build_partitions(&holders, first)?;
+    let saved = holders.iter().flat_map(|(_, stray)| stray.saved_starts.range(first..));
+    let saved_starts: Vec<_> = saved.map(|(index, start)| ((topic, *index), *start)).collect();
     if !partitions.is_empty() && !request.allow_deleted_records {
         check_starts(&holders)?;
     }
@@ -102,6 +104,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     // The settings of an existing topic may be older than these logs, and the request cannot correct them.
     if first.0 > 0 || draft.image().configs().is_tiering_enabled(topic) {
         remote::expect_lost_logs(draft, topic, first);
+        remote::recall_starts(draft, saved_starts);
     }
     super::schema_registry::configure_topic(draft);
     Ok(())

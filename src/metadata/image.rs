@@ -186,12 +186,14 @@ impl Image {
         let found = self.topics.get(topic).filter(|found| Self::can_be_tiered(&found.name));
         let indexes = found.into_iter().flat_map(Topic::partitions).map(|(index, _)| index);
         let unknown = indexes.filter(|index| *index >= first && self.remote.live_log(topic, *index).is_none());
-        let to_placeholder = |index: PartitionIndex| {
-            // The segment lists from before a removal were given up, and its version keeps them from being adopted.
-            let version = self.remote.log(topic, index).and_then(|removed| removed.version);
-            (index, Some(RemoteLog { version, ..RemoteLog::UNKNOWN }))
-        };
-        unknown.map(to_placeholder).collect()
+        unknown.map(|index| (index, Some(self.placeholder(topic, index)))).collect()
+    }
+
+    /// Returns the placeholder for a partition that has no live remote log.
+    pub(crate) fn placeholder(&self, topic: TopicId, index: PartitionIndex) -> RemoteLog {
+        // The segment lists from before a removal were given up, and its version keeps them from being adopted.
+        let version = self.remote.log(topic, index).and_then(|removed| removed.version);
+        RemoteLog { version, ..RemoteLog::UNKNOWN }
     }
 
     pub fn security_stage(&self) -> SecurityStage {

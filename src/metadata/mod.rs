@@ -36,6 +36,7 @@ pub mod partitions;
 pub mod past_names;
 pub mod quotas;
 pub mod remote;
+pub mod saved_start;
 pub mod security;
 pub mod topics;
 pub mod users;

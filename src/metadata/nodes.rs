@@ -15,6 +15,7 @@
 
 use super::hash::{Digest, DigestKind};
 use super::record::FeatureLevel;
+use super::saved_start::SavedStart;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionIndex, TopicId,
@@ -322,6 +323,8 @@ pub struct StrayTopic {
     pub partitions: BTreeMap<PartitionIndex, LogEnd>,
     /// The log start offsets that are above 0.
     pub starts: BTreeMap<PartitionIndex, Offset>,
+    /// The starts that the logs have saved while they were tiered. Logs without one are left out.
+    pub saved_starts: BTreeMap<PartitionIndex, SavedStart>,
     /// Whether a log may begin with deleted records, because nothing confirms its start offset.
     pub has_unknown_start: bool,
 }
@@ -344,6 +347,8 @@ pub struct LogReport {
     pub state: LogState,
     /// The end of the log that the replica would lead with, or `None` if no log is open.
     pub end: Option<LogEnd>,
+    /// The start that the replica has saved. It is reported only while the partition awaits a recovery.
+    pub saved_start: SavedStart,
 }
 
 /// Hashes a node's `strays` and `log_reports` into `digest`.
@@ -355,6 +360,7 @@ fn digest_reports(mut digest: Digest, strays: &Strays, log_reports: &LogReports)
         digest = digest.bytes(&id.0.0).bytes(topic.name.as_bytes()).word(topic.bytes);
         digest = topic.partitions.iter().fold(digest, |digest, (index, end)| with_end(digest, index, end));
         digest = topic.starts.iter().fold(digest, |digest, (index, it)| digest.word(index.0 as u64).word(it.0 as u64));
+        digest = topic.saved_starts.iter().fold(digest, |digest, (index, it)| it.digest(digest.word(index.0 as u64)));
         if topic.has_unknown_start {
             digest = digest.word(1);
         }
@@ -362,6 +368,7 @@ fn digest_reports(mut digest: Digest, strays: &Strays, log_reports: &LogReports)
     for ((id, index), report) in log_reports {
         digest = digest.bytes(&id.0.0).word(index.0 as u64).pair(report.leader_epoch.0 as u32, report.state as u32);
         digest = report.end.iter().fold(digest, |digest, end| with_end(digest, index, end));
+        digest = report.saved_start.digest(digest);
     }
     digest
 }

@@ -12,6 +12,7 @@ use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 
 use super::hash::{Digest, DigestKind};
+use super::saved_start::SavedStart;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
 
@@ -61,16 +62,30 @@ pub struct RemoteLog {
     pub is_removed: bool,
     /// Whether lost metadata may have committed a newer segment list, for which no leader has looked yet.
     pub is_recovered: bool,
+    /// The greatest start that a replica has reported since the recovery. It is cleared with `is_recovered`.
+    pub saved_start: SavedStart,
 }
 
 impl RemoteLog {
     /// Stands in for a remote log that only lost metadata may have known. It is dropped if the store has none.
-    pub(crate) const UNKNOWN: Self =
-        Self { start: Offset(0), version: None, segments: None, is_removed: false, is_recovered: true };
+    pub(crate) const UNKNOWN: Self = Self {
+        start: Offset(0),
+        version: None,
+        segments: None,
+        is_removed: false,
+        is_recovered: true,
+        saved_start: SavedStart::NONE,
+    };
 
     /// Returns whether this is [`Self::UNKNOWN`], possibly with the version of a removed log that it has replaced.
     pub(crate) fn is_placeholder(&self) -> bool {
-        Self { version: None, ..*self } == Self::UNKNOWN
+        Self { version: None, saved_start: SavedStart::NONE, ..*self } == Self::UNKNOWN
+    }
+
+    /// Returns this log as it is once no leader has to look for a newer one.
+    pub(crate) fn confirmed(self) -> Self {
+        let start = self.start.max(self.saved_start.offset);
+        Self { start, is_recovered: false, saved_start: SavedStart::NONE, ..self }
     }
 
     /// Returns the offset from which the next upload continues.
@@ -98,7 +113,7 @@ impl RemoteLog {
     pub(super) fn digest(&self, topic: TopicId, index: PartitionIndex) -> Digest {
         let flags = u32::from(self.is_removed) << 1 | u32::from(self.is_recovered);
         let digest = Digest::new(DigestKind::RemoteLog).bytes(&topic.0.0).pair(index.0 as u32, flags);
-        let digest = digest.word(self.start.0 as u64);
+        let digest = self.saved_start.digest(digest.word(self.start.0 as u64));
         let digest = self.version.map_or(digest, |id| digest.word(id.index.0).word(id.nonce));
         let Some(segments) = self.segments else { return digest };
 

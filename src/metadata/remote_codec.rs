@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::malformed::MalformedRecord;
 use super::mirror_codec::{decode_topic_id, decode_topic_ids, encode_id, encode_topic_ids};
 use super::remote::{Checksum, Claim, Ownership, RemoteLog, RemoteRecord, RemoteSegments, RemoteStore, UploadId};
+use super::saved_start::SavedStart;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex};
 use crate::grpc::metadata as proto;
@@ -106,6 +107,7 @@ pub(crate) fn encode_log(log: RemoteLog) -> proto::RemoteLog {
         segments: log.segments.map(encode_segments),
         is_removed: log.is_removed,
         is_recovered: log.is_recovered,
+        saved_start: encode_saved_start(log.saved_start),
     }
 }
 
@@ -116,7 +118,22 @@ pub(crate) fn decode_log(it: proto::RemoteLog) -> RemoteLog {
         segments: it.segments.map(decode_segments),
         is_removed: it.is_removed,
         is_recovered: it.is_recovered,
+        saved_start: decode_saved_start(it.saved_start),
     }
+}
+
+pub(super) fn encode_saved_start(start: SavedStart) -> Option<proto::SavedStart> {
+    let SavedStart { unclean_epoch, offset, is_tiered } = start;
+    (start != SavedStart::NONE).then_some(proto::SavedStart {
+        unclean_epoch: unclean_epoch.0,
+        offset: offset.0,
+        is_tiered,
+    })
+}
+
+pub(super) fn decode_saved_start(it: Option<proto::SavedStart>) -> SavedStart {
+    let proto::SavedStart { unclean_epoch, offset, is_tiered } = it.unwrap_or_default();
+    SavedStart { unclean_epoch: LeaderEpoch(unclean_epoch), offset: Offset(offset), is_tiered }
 }
 
 pub(crate) fn encode_upload_id(id: UploadId) -> proto::UploadId {

@@ -51,7 +51,6 @@ pub use tiering::lead_state::{TieringJob, TieringJobKind, TieringStatus};
 pub use tiering::plan::{MetadataChange, Transfer};
 pub(crate) use tiering::restart::RestartWork;
 pub(crate) use tiering::restart_rules::RestartStep;
-pub(crate) use tiering::saved_start::SavedStart;
 pub(crate) use tiering::start_state::StartState;
 pub(crate) use traffic::TrafficCounts;
 pub use traffic::{Traffic, TrafficKind};

@@ -94,6 +94,11 @@ impl Takeovers {
         }
     }
 
+    /// Returns whether an operator has accepted the lists in the store for the searches that are running.
+    pub fn has_acceptance(&self) -> bool {
+        self.accepted_before > 0
+    }
+
     /// Returns whether `list` may be adopted. The newest takeover that decides about its partition counts.
     /// Fails if a takeover cannot be read, because either guess could be wrong.
     pub async fn check(

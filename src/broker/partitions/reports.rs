@@ -11,6 +11,7 @@ use crate::controller::ReplicaHealth;
 use crate::metadata::Image;
 use crate::metadata::nodes::{LogReport, LogReports};
 use crate::metadata::partitions::Partition as Assigned;
+use crate::metadata::saved_start::SavedStart;
 
 impl Partitions {
     /// Returns the replicas whose health differs from what `image` records, by their actual health.
@@ -71,7 +72,10 @@ impl Partitions {
             let (_, assigned) =
                 find_assigned(image, key, self.context.me).filter(|(_, it)| it.state.leader.is_none())?;
             let (state, end) = if stalled.contains(&key) { (LogState::Unreadable, None) } else { self.describe(key)? };
-            Some((key, LogReport { leader_epoch: assigned.state.leader_epoch, state, end }))
+            let is_needed = assigned.state.awaits_recovery && end.is_some();
+            let replica = self.get(key.0, key.1).filter(|_| is_needed);
+            let saved_start = replica.map_or(SavedStart::NONE, |replica| replica.saved_start());
+            Some((key, LogReport { leader_epoch: assigned.state.leader_epoch, state, end, saved_start }))
         };
         leaderless.into_iter().filter_map(report).collect()
     }

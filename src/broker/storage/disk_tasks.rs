@@ -13,6 +13,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
+use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, sleep_until};
 use tracing::{error, info};
 
@@ -24,6 +25,7 @@ use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::broker::coordinators::ChangedTopics;
 use crate::config::key;
+use crate::partition::Partition;
 
 /// How often the offsets of open logs are written to a disk's checkpoint.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
@@ -99,14 +101,44 @@ async fn remove_discarded(broker: Broker, disk: DiskIndex) {
     }
 }
 
+/// A request for a checkpoint that has everything which happened before the request.
+pub(crate) struct PendingCheckpoint {
+    written: watch::Receiver<u64>,
+    number: u64,
+}
+
+impl PendingCheckpoint {
+    /// Waits until the checkpoint is on the disk. That never happens if the disk has failed.
+    pub(crate) async fn written(mut self) {
+        if self.written.wait_for(|written| *written >= self.number).await.is_err() {
+            pending().await
+        }
+    }
+}
+
+impl Broker {
+    /// Brings the next checkpoint of a replica's disk forward. All requests until it begins share it.
+    pub(crate) fn request_checkpoint(&self, partition: &Partition) -> PendingCheckpoint {
+        let disk = self.storage().log_dirs.disk_of(partition);
+        let workers = &self.storage().disks[disk];
+        let number = workers.checkpoints_begun.load(Ordering::SeqCst) + 1;
+        self.storage().log_dirs.dirs()[disk].checkpoint_due.notify_one();
+        PendingCheckpoint { written: workers.checkpoint_written.subscribe(), number }
+    }
+}
+
 async fn write_checkpoints(broker: Broker, disk: DiskIndex) {
     let dir = &broker.storage().log_dirs.dirs()[disk];
     while dir.is_usable() {
         let handle = broker.clone();
         let job = move || {
-            handle.storage().log_dirs.note_metadata(&handle.image());
-            handle.storage().check_checkpoint(disk, handle.storage().log_dirs.checkpoint_all(disk));
-            handle.storage().recheck_full_dir(disk);
+            let storage = handle.storage();
+            let number = storage.disks[disk].checkpoints_begun.fetch_add(1, Ordering::SeqCst) + 1;
+            storage.log_dirs.note_metadata(&handle.image());
+            if storage.check_checkpoint(disk, storage.log_dirs.checkpoint_all(disk)) {
+                storage.disks[disk].checkpoint_written.send_replace(number);
+            }
+            storage.recheck_full_dir(disk);
         };
         broker.storage().disks[disk].checkpoint.call(job).await;
         broker.0.partitions.queue(disk).retry_delayed();

@@ -4,8 +4,9 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::flush_worker::FlushWorker;
 use crate::base::executor::{Executor, Worker};
@@ -19,6 +20,10 @@ const FLUSH_WORKERS: usize = 32;
 pub(crate) struct DiskWorkers {
     flush: Vec<FlushWorker>,
     pub checkpoint: Arc<dyn Worker>,
+    /// The number of regular checkpoints that have begun.
+    pub checkpoints_begun: AtomicU64,
+    /// The number of the last regular checkpoint that was written.
+    pub checkpoint_written: watch::Sender<u64>,
     /// Checks that the disk responds. It shares its threads with the checkpoint worker, but not its queue.
     pub probe: Arc<dyn Worker>,
     /// Takes replicas offline. Its jobs do not wait for the disk.
@@ -41,6 +46,8 @@ impl DiskWorkers {
         Self {
             flush: (0..FLUSH_WORKERS).map(|_| FlushWorker::new(executor.disk_worker("log-flush", dir))).collect(),
             checkpoint: executor.disk_worker("log-checkpoint", dir),
+            checkpoints_begun: AtomicU64::new(0),
+            checkpoint_written: watch::Sender::new(0),
             probe: executor.disk_worker("log-checkpoint", dir),
             failures: executor.worker("log-checkpoint"),
             directories: executor.disk_worker("log-directories", dir),

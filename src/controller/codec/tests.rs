@@ -14,6 +14,7 @@ use crate::metadata::acls::{AclFilter, PatternFilter};
 use crate::metadata::nodes::{BootKind, BrokerEndpoint, LogReport, LogReports, Registration};
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use crate::metadata::record::FeatureLevel;
+use crate::metadata::saved_start::SavedStart;
 use crate::metadata::security::SecurityStage;
 use crate::metadata::users::ScramMechanism::{Sha256, Sha512};
 
@@ -140,8 +141,9 @@ fn replica_reports() -> Vec<Command> {
     let health_reports = [ReplicaHealth::Online, ReplicaHealth::Impaired, ReplicaHealth::Offline].map(report_health);
 
     let ends = [None, Some(LogEnd::EMPTY), Some(LogEnd { epoch: LeaderEpoch(1), offset: Offset(40) })];
+    let saved_start = SavedStart { unclean_epoch: LeaderEpoch(1), offset: Offset(7), is_tiered: true };
     let report_logs = |state| {
-        let reports = ends.map(|end| LogReport { leader_epoch: LeaderEpoch(2), state, end });
+        let reports = ends.map(|end| LogReport { leader_epoch: LeaderEpoch(2), state, end, saved_start });
         let log_reports: LogReports = replicas.into_iter().zip(reports).collect();
         Command::ReportLogs { node, epoch, log_reports: log_reports.into() }
     };

@@ -1,6 +1,8 @@
 //! Tests of the commands of tiered storage, and of what the other commands do to tiered topics. `World` passes every
 //! record through its codec, and every image through a snapshot.
 
+mod saved_starts;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -170,7 +172,7 @@ impl Site {
 
     fn report_stray_with_starts(&mut self, topic: TopicId, starts: BTreeMap<PartitionIndex, Offset>) {
         let partitions = BTreeMap::from([(FIRST, LogEnd { epoch: LeaderEpoch(0), offset: Offset(60) })]);
-        let stray = StrayTopic { name: topic.to_string(), bytes: 1, partitions, starts, has_unknown_start: false };
+        let stray = StrayTopic { name: topic.to_string(), bytes: 1, partitions, starts, ..StrayTopic::default() };
         let strays = Arc::new(BTreeMap::from([(topic, stray)]));
         let node = NodeId(1);
         self.world.run_ok(Command::ReportStrays { node, epoch: self.world.epoch(node), strays });

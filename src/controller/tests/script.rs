@@ -22,6 +22,7 @@ use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{BootKind, LogReport, Strays};
 use crate::metadata::partitions::{LeaderRecovery, Partition};
 use crate::metadata::record::FeatureLevel;
+use crate::metadata::saved_start::SavedStart;
 use crate::metadata::{Image, MetadataRecord};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -114,7 +115,12 @@ fn parse_log_report(text: &str, leader_epoch: LeaderEpoch) -> LogReport {
         None if text.contains('/') => (LogState::Intact.name(), Some(text)),
         None => (text, None),
     };
-    LogReport { leader_epoch, state: LogState::named(state).expect("invalid log state"), end: end.map(parse_log_end) }
+    LogReport {
+        leader_epoch,
+        state: LogState::named(state).expect("invalid log state"),
+        end: end.map(parse_log_end),
+        saved_start: SavedStart::NONE,
+    }
 }
 
 impl ScriptRunner {

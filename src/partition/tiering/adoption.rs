@@ -13,10 +13,10 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use super::agreement::{Agreement, DISK_TIMEOUT, LocalBatches, compare_lists, compare_with_log};
-use super::saved_start::SavedStart;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::EpochStart;
 use crate::metadata::remote::{RemoteLog, RemoteSegments, UploadId};
+use crate::metadata::saved_start::SavedStart;
 use crate::partition::state::Partition;
 use crate::remote::{
     Bucket, ListVerdict, ObjectKind, PartitionKey, RemoteAccess, RemoteError, RemoteObject, SegmentList, Takeovers,
@@ -38,26 +38,25 @@ struct LogHistory {
 pub(crate) enum RecoveredList {
     Newer(SegmentList, RemoteSegments),
     Unchanged,
-    /// The store no longer has the list that the metadata names. The records now begin at `start`.
-    Deleted {
-        start: Offset,
-    },
+    /// The store no longer has the list that the metadata names.
+    Deleted,
 }
 
-/// Compares a recovered remote log with the store. Fails and locks like [`find_adoptable_list`].
+/// Compares a recovered remote log with the store. Returns the result, and the offset at which the records then begin.
+/// Fails and locks like [`find_adoptable_list`].
 pub(crate) async fn find_recovered_list(
     access: &RemoteAccess,
     partition: &Arc<Partition>,
-) -> Result<RecoveredList, RemoteError> {
+) -> Result<(RecoveredList, Offset), RemoteError> {
     let bucket = access.bucket()?;
     let (objects, takeovers, history) = survey(access, &bucket, partition).await?;
     let listed_end = history.find_listed_end(&objects);
+    let is_accepted = takeovers.has_acceptance();
     let key = (partition.topic, partition.index);
     let newer = Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, false)).await?;
 
     // A bucket that is still being copied looks the same as one whose objects were deleted (T6).
     let stored_end = newer.as_ref().map(|(_, segments)| segments.end).or(listed_end);
-    let is_accepted = access.store_state().is_some_and(|store| store.accepted_before > 0);
     if let Some(Range { start, end }) = history.find_missing_records(stored_end).filter(|_| !is_accepted) {
         return Err(RemoteError::Undecided(format!(
             "no .list object in the store has the records from offset {start} to {end}, and nothing shows that this \
@@ -65,11 +64,15 @@ pub(crate) async fn find_recovered_list(
              gone for good"
         )));
     }
-    Ok(match (newer, history.start_without_list().filter(|_| listed_end.is_none())) {
-        (Some((list, segments)), _) => RecoveredList::Newer(list, segments),
-        (None, Some(start)) => RecoveredList::Deleted { start },
-        (None, None) => RecoveredList::Unchanged,
-    })
+    let (found, start) = match (newer, history.start_without_list().filter(|_| listed_end.is_none())) {
+        (Some((list, segments)), _) => {
+            let start = list.start;
+            (RecoveredList::Newer(list, segments), start)
+        }
+        (None, Some(start)) => (RecoveredList::Deleted, start),
+        (None, None) => (RecoveredList::Unchanged, Offset(0)),
+    };
+    Ok((found, start.max(history.known_start())))
 }
 
 /// Returns the newest segment list in the store that is newer than the partition's remote log, and whose records no
@@ -282,19 +285,21 @@ impl LogHistory {
         // The local start of a partition that may never have been tiered is simply its start.
         let remote = self.remote.filter(|remote| !remote.is_placeholder() || self.saved_start.is_tiered)?;
         let start = self.known_start().max(stored_end.unwrap_or_default());
-
-        // A log that ends before the remote end is emptied and restarted there (T6).
-        let end = if self.end < remote.end() { remote.end() } else { self.start };
+        let end = self.local_start_as_leader(remote);
         (start < end).then_some(start..end)
+    }
+
+    /// Returns where the log will start once it leads. If it ends before the remote end, it is restarted there (T6).
+    fn local_start_as_leader(&self, remote: RemoteLog) -> Offset {
+        if self.end < remote.end() { remote.end() } else { self.start }
     }
 
     /// Returns the start that the partition has if it gives up the segment list that the metadata names.
     fn start_without_list(&self) -> Option<Offset> {
         let remote = self.remote.filter(|remote| remote.segments.is_some())?;
 
-        // Switching tiering off keeps the local records. But no uploaded offset may be assigned again (T6).
-        let end = remote.end();
-        Some(if self.end < end { end } else { self.start.clamp(remote.start, end) })
+        // Switching tiering off keeps the local records.
+        Some(self.local_start_as_leader(remote).clamp(remote.start, remote.end()))
     }
 
     /// Returns whether `list`, whose segments end at `end`, can become the remote log of this log.
@@ -584,8 +589,8 @@ mod tests {
         let segments = Some(RemoteSegments { end: Offset(100), ..RemoteSegments::default() });
         let listed = RemoteLog { start: Offset(20), segments, ..RemoteLog::UNKNOWN };
         let unlisted = RemoteLog { segments: None, ..listed };
-        let tiered = |offset| SavedStart { offset: Offset(offset), is_tiered: true };
-        let untiered = SavedStart { offset: Offset(10), is_tiered: false };
+        let tiered = |offset| SavedStart { offset: Offset(offset), is_tiered: true, ..SavedStart::NONE };
+        let untiered = SavedStart { offset: Offset(10), ..SavedStart::NONE };
         for (case, remote, saved_start, local, stored_end, expected) in [
             ("the store has the list", listed, tiered(20), 60..600, Some(100), None),
             ("the list is gone", listed, tiered(20), 60..600, None, Some(20..60)),

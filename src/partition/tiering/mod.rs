@@ -24,17 +24,16 @@ pub(super) mod plan;
 mod read;
 pub(super) mod restart;
 pub(super) mod restart_rules;
-pub(super) mod saved_start;
 pub(super) mod start_state;
 
 use std::sync::Arc;
 
-use self::saved_start::SavedStart;
 use super::state::{Partition, PartitionInner};
 use crate::base::ids::Offset;
 use crate::base::mutants::Mutant;
 use crate::metadata::Image;
 use crate::metadata::remote::RemoteLog;
+use crate::metadata::saved_start::SavedStart;
 
 impl PartitionInner {
     /// Returns the first offset that clients can read (T4). It can be above the local start, which follows it later.
@@ -80,9 +79,12 @@ impl Partition {
     /// leader knows every upload that its predecessors have committed (T6).
     pub fn update_remote_log(self: &Arc<Self>, image: &Image) {
         let remote = image.remote().live_log(self.topic, self.index);
+        let assigned = image.topics().get(self.topic).and_then(|topic| topic.partition(self.index));
         {
             let mut state = self.lock();
-            state.saved_start = state.saved_start.follow(remote, state.log.log_start());
+            if let Some(assigned) = assigned {
+                state.saved_start = state.saved_start.follow(&assigned.state, remote, state.log.log_start());
+            }
             if state.remote == remote {
                 return;
             }

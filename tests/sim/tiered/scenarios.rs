@@ -248,20 +248,25 @@ pub fn old_metadata_is_restored(cluster: &mut TestCluster<'_>, storage: &Storage
     let metadata = StoredMetadata { image: Image::clone(&cluster.image()), ..StoredMetadata::default() };
     let backup = Backup { cluster: cluster.hosts.all[0].identity().ok_or("node 1 has stopped")?, metadata };
     write_and_tier(cluster)?;
-
-    // The pause lets every replica write a checkpoint. The deletion must then survive without an operator.
     delete_records(cluster)?;
-    cluster.hosts.advance(Duration::from_secs(10))?;
     wait_until_swept(cluster, storage)?;
 
     // The end of the cluster may interrupt the upload of these records.
     cluster.write(ORDERS, PARTITIONS)?;
     cluster.hosts.advance(Duration::from_millis(cluster.rng.below(500)))?;
+
+    // The recovery prefers this leader, which misses a deletion. That must survive too, and without an operator.
+    cluster.hosts.kill(leader_host(cluster)?);
+    storage.store.set_condition(Condition::Down);
+    delete_records(cluster)?;
     cluster.kill_all();
+
     (0..VOTERS).for_each(|index| cluster.delete(index, &["metadata"]));
     cluster.recover(cluster.random_below(VOTERS), Some(&backup))?;
     cluster.hosts.is_supervised = true;
     cluster.start_all(0..VOTERS)?;
+    cluster.hosts.advance(Duration::from_millis(cluster.rng.below(10_000)))?;
+    storage.store.set_condition(Condition::Flaky);
     cluster.wait_until_healthy()?;
 
     // A recovered cluster is foreign until it is claimed, but must serve its clients all the same.

@@ -156,9 +156,10 @@ pub fn wait_until_swept(cluster: &mut TestCluster<'_>, storage: &Storage) -> Out
     wait_until_ok(cluster, "the garbage is gone", |_| storage.checker.borrow().check_no_garbage())
 }
 
-/// Deletes the first half of the first partition of `ORDERS`, with DeleteRecords.
+/// Deletes half of the records that the first partition of `ORDERS` has, with DeleteRecords.
 pub fn delete_records(cluster: &mut TestCluster<'_>) -> Outcome {
-    let start = Offset(written_end(cluster, ORDERS).0 / 2);
+    let old_start = cluster.starts.get(&(ORDERS, FIRST)).copied().unwrap_or_default();
+    let start = Offset(old_start.0.midpoint(written_end(cluster, ORDERS).0));
     move_start(cluster, start)?;
     cluster.starts.insert((ORDERS, FIRST), start);
     cluster.acknowledged.entry((ORDERS, FIRST)).or_default().retain(|offset, _| *offset >= start);

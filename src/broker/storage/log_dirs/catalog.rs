@@ -9,7 +9,8 @@ use std::sync::Arc;
 use crate::base::ids::{BootstrapId, LogState, Offset, PartitionIndex, TopicId};
 use crate::broker::storage::copies::PartitionKey;
 use crate::log::{EndEstimate, LastShutdown, Manifest, TxnIndexCount};
-use crate::partition::{Partition, SavedStart};
+use crate::metadata::saved_start::SavedStart;
+use crate::partition::Partition;
 
 /// The position of a log directory in `log.dirs`.
 pub type DiskIndex = usize;

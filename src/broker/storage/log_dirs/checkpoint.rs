@@ -4,8 +4,8 @@
 //! cluster <identity>
 //! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash>
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
-//!     <high watermark> <cleaned to> <start> <tiered|local> <aborts in sealed segments> <aborts in the last segment>
-//!     <origin> <end epoch>/<end offset>/<bytes> [start-unknown]
+//!     <high watermark> <cleaned to> <start> <unclean epoch> <tiered|local> <aborts in sealed segments>
+//!     <aborts in the last segment> <origin> <end epoch>/<end offset>/<bytes> [start-unknown]
 //! crc <checksum>
 //! ```
 //!
@@ -18,7 +18,7 @@ use std::path::Path;
 use super::catalog::{DiskIndex, Entry, Place, SavedOffsets};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, LogState, Offset, PartitionIndex};
 use crate::log::{EndEstimate, LastShutdown, LogError, Manifest, TxnIndexCount};
-use crate::partition::SavedStart;
+use crate::metadata::saved_start::SavedStart;
 
 /// The word that a checkpoint stores for each kind of shutdown. The words are part of the file format.
 const SHUTDOWNS: [(LastShutdown, &str); 3] =
@@ -63,7 +63,7 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
 
     let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes } = entry.offsets;
     write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to}")?;
-    write!(text, " {} {}", start.offset, if start.is_tiered { "tiered" } else { "local" })?;
+    write!(text, " {} {} {}", start.offset, start.unclean_epoch, if start.is_tiered { "tiered" } else { "local" })?;
     write!(text, " {} {}", txn_indexes.sealed, txn_indexes.in_last)?;
     match entry.origin {
         Some(origin) => write!(text, " {origin}")?,
@@ -115,11 +115,8 @@ fn parse_run<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<RunStamp> 
 fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     let without_flag = line.strip_suffix(START_UNKNOWN);
     let fields: Vec<&str> = without_flag.unwrap_or(line).split(' ').collect();
-    let [name, partition, topic, generation, state, shutdown, offsets @ .., tier, sealed, in_last, origin, end] =
-        &fields[..]
-    else {
-        return None;
-    };
+    let [name, partition, topic, generation, state, shutdown, rest @ ..] = &fields[..] else { return None };
+    let [offsets @ .., unclean_epoch, tier, sealed, in_last, origin, end] = rest else { return None };
     let manifest = Manifest::unknown(topic.parse().ok()?, PartitionIndex(partition.parse().ok()?));
     let manifest = Manifest { generation: generation.parse().ok()?, ..manifest };
     let mut entry = Entry::new(manifest, (*name).into(), disk, Place::Gone);
@@ -129,7 +126,8 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
 
     let offsets: Vec<Offset> = offsets.iter().map(|offset| offset.parse().ok().map(Offset)).collect::<Option<_>>()?;
     let [log_start, recovery_point, high_watermark, cleaned_to, start] = offsets[..] else { return None };
-    let start = SavedStart { offset: start, is_tiered: *tier == "tiered" };
+    let unclean_epoch = LeaderEpoch(unclean_epoch.parse().ok()?);
+    let start = SavedStart { unclean_epoch, offset: start, is_tiered: *tier == "tiered" };
     let txn_indexes = TxnIndexCount { sealed: sealed.parse().ok()?, in_last: in_last.parse().ok()? };
     entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes };
     if *origin != "-" {
@@ -154,8 +152,9 @@ mod tests {
         let manifest = Manifest::unknown(TopicId(Uuid([7; 16])), PartitionIndex(3));
         let open = Entry::new(manifest, "crc".into(), 0, Place::Top);
         let offsets = SavedOffsets { recovery_point: Offset(8), high_watermark: Offset(7), ..SavedOffsets::default() };
+        let start = SavedStart { unclean_epoch: LeaderEpoch(2), offset: Offset(3), is_tiered: true };
         let kept = Entry {
-            offsets: SavedOffsets { start: SavedStart { offset: Offset(3), is_tiered: true }, ..offsets },
+            offsets: SavedOffsets { start, ..offsets },
             is_start_unknown: true,
             shutdown: LastShutdown::CleanStop,
             origin: Some(BootstrapId(Uuid([1; 16]))),

@@ -4,6 +4,7 @@
 //! only when an entire segment is deleted. Deleting records that are already deleted is not an error.
 //!
 //! The start of a tiered partition is in the metadata, so the handler also waits for the controller, but not the store.
+//! It then waits for this broker's checkpoint, so that the deletion survives a loss of the metadata (T6).
 //!
 //! Errors:
 //! - POLICY_VIOLATION if `cleanup.policy` does not include `delete`; OFFSET_OUT_OF_RANGE beyond the high watermark.
@@ -19,6 +20,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use crate::base::ids::Offset;
+use crate::broker::PendingCheckpoint;
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsPartitionResult, DeleteRecordsRequest, DeleteRecordsResponse,
@@ -73,12 +75,24 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: DeleteRecordsRe
     let is_current = needs_sync && Box::pin(context.sync_metadata_together()).await;
 
     let mut topics = Vec::with_capacity(started.len());
+    let mut checkpoints = Vec::new();
     for (name, started) in started {
         let mut partitions = Vec::with_capacity(started.len());
         for pending in started {
-            partitions.push(finish(&context, &name, pending, is_current, deadline).await);
+            let (result, checkpoint) = finish(&context, &name, pending, is_current, deadline).await;
+            checkpoints.extend(checkpoint.map(|checkpoint| (topics.len(), partitions.len(), checkpoint)));
+            partitions.push(result);
         }
         topics.push(DeleteRecordsTopicResult { name, partitions, ..Default::default() });
+    }
+
+    // Wait only now, so that the partitions on a disk share its checkpoints.
+    for (topic, partition, checkpoint) in checkpoints {
+        if timeout_at(deadline, checkpoint.written()).await.is_err() {
+            let result = &mut topics[topic].partitions[partition];
+            result.error_code = ErrorCode::RequestTimedOut;
+            result.low_watermark = -1;
+        }
     }
     DeleteRecordsResponse { topics, ..Default::default() }
 }
@@ -107,22 +121,23 @@ fn start(
     }
 }
 
+/// Waits for the replicas. Returns the result, and the checkpoint on which it still depends.
 async fn finish(
     context: &RequestContext,
     topic: &str,
     (partition_index, deletion): PendingDelete,
     is_current: bool,
     deadline: Instant,
-) -> DeleteRecordsPartitionResult {
+) -> (DeleteRecordsPartitionResult, Option<PendingCheckpoint>) {
     let result = DeleteRecordsPartitionResult { partition_index, low_watermark: -1, ..Default::default() };
     let (partition, deleted) = match deletion {
         Deletion::Started(partition, deleted) => (partition, deleted),
         Deletion::Mirrored(partition) => {
             let error = partition.confirm_rejection(is_current);
             let error_code = partitions::report_error(context, topic, partition_index, &error);
-            return DeleteRecordsPartitionResult { error_code, ..result };
+            return (DeleteRecordsPartitionResult { error_code, ..result }, None);
         }
-        Deletion::Failed(error_code) => return DeleteRecordsPartitionResult { error_code, ..result },
+        Deletion::Failed(error_code) => return (DeleteRecordsPartitionResult { error_code, ..result }, None),
     };
     let outcome = match deleted.replicated {
         None => Ok(()),
@@ -134,8 +149,12 @@ async fn finish(
     };
     let to_code = |error| partitions::report_error(context, topic, partition_index, &error);
     let error_code = outcome.map_or_else(to_code, |()| ErrorCode::None);
+    let needs_checkpoint = !error_code.is_error() && partition.remote_log().is_some();
+    let checkpoint = needs_checkpoint.then(|| partitions::request_checkpoint(context, &partition));
     match partition.low_watermark() {
-        Ok(low) if !error_code.is_error() => DeleteRecordsPartitionResult { low_watermark: low.0, ..result },
-        _ => DeleteRecordsPartitionResult { error_code, ..result },
+        Ok(low) if !error_code.is_error() => {
+            (DeleteRecordsPartitionResult { low_watermark: low.0, ..result }, checkpoint)
+        }
+        _ => (DeleteRecordsPartitionResult { error_code, ..result }, checkpoint),
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::context::{Endpoint, RequestContext};
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use crate::broker::PendingCheckpoint;
 use crate::kafka_wire::ErrorCode;
 use crate::metadata::nodes::Node;
 use crate::metadata::partitions::Partition as PartitionMetadata;
@@ -22,6 +23,11 @@ pub fn partition(context: &RequestContext, topic: &Topic, index: i32) -> Result<
     let index = PartitionIndex(index);
     topic.partition(index).ok_or(PartitionError::UnknownTopicOrPartition)?;
     context.listener_context().raw_broker().partition(topic.id, index)
+}
+
+/// Requests a checkpoint of the disk that has this broker's replica.
+pub(crate) fn request_checkpoint(context: &RequestContext, partition: &Partition) -> PendingCheckpoint {
+    context.listener_context().raw_broker().request_checkpoint(partition)
 }
 
 /// Records that the client may now get a position in the partition, which makes it unsafe to replace the topic. Fails

@@ -4,6 +4,7 @@ use std::fs;
 
 use serde_json::Value;
 
+use super::replicas::start_three_nodes;
 use super::store::Store;
 use super::topic::{JOBS, SEGMENT_SETTINGS, Topic};
 use super::{SETTINGS, claim, wait_for_adoption_request, wait_for_status};
@@ -68,6 +69,52 @@ fn a_backup_from_before_the_cluster_had_a_store_hides_no_remote_record() {
 }
 
 #[test]
+fn a_recovery_that_lacks_the_url_of_the_store_hides_no_remote_record() {
+    let store = Store::new();
+    let url = store.url_setting();
+    let mut cluster = Cluster::start(1, &SETTINGS);
+    let backup = back_up_plain_topic(&cluster);
+    cluster.stop(1);
+    cluster.configure(1, &[&url]);
+    cluster.restart(1);
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} --config remote.storage.enable=true"), 0, "");
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(3);
+    topic.wait_until_tiered();
+
+    // The operator restores the configuration of that time too.
+    cluster.stop(1);
+    cluster.configure(1, &[]);
+    restore_and_restart(&mut cluster, &backup);
+    cluster.wait_for_event(1, "remote.restart_delayed");
+    assert!(topic.try_fetch(topic.tail()).is_err());
+
+    cluster.stop(1);
+    cluster.configure(1, &[&url]);
+    cluster.restart(1);
+    topic.wait_for_start(0);
+}
+
+#[test]
+fn a_deletion_that_the_elected_replica_has_missed_survives_a_recovery() {
+    let store = Store::new();
+    let mut cluster = start_three_nodes(&store, &[2, 1]);
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(4);
+    topic.wait_until_tiered();
+    let backup = back_up(&cluster, "backup");
+
+    // The logs stay equally long, so the recovery prefers node 2, which leads in the backup.
+    cluster.stop(2);
+    trim(&cluster, JOBS, 5);
+    [1, 3].into_iter().for_each(|node| cluster.kill(node));
+    (1..=3).for_each(|node| fs::remove_dir_all(cluster.data_directory(node).join("metadata")).unwrap());
+    restore_and_restart(&mut cluster, &backup);
+    (2..=3).for_each(|node| cluster.restart(node));
+    topic.wait_for_start(5);
+}
+
+#[test]
 fn deleted_records_stay_deleted_after_older_metadata_is_restored() {
     let store = Store::new();
     let mut cluster = store.start_node(&[]);
@@ -82,7 +129,7 @@ fn deleted_records_stay_deleted_after_older_metadata_is_restored() {
     trim(&cluster, JOBS, 10);
     store.wait_for_segments(2);
     trim(&cluster, JOBS, 15);
-    cluster.stop(1);
+    cluster.kill(1);
     restore_and_restart(&mut cluster, &backup);
     topic.wait_for_start(15);
 

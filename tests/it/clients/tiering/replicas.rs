@@ -32,8 +32,8 @@ fn launch(cluster: &mut Cluster, node: usize, store: &Store) {
     cluster.launch(node);
 }
 
-/// Starts three nodes, and creates the topic on the first two.
-fn start(store: &Store) -> Cluster {
+/// Starts three nodes, and creates the topic on these `replicas`.
+pub(super) fn start_three_nodes(store: &Store, replicas: &[i32]) -> Cluster {
     let selector = "replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector";
     let mut cluster = Cluster::new(NODES, &[&SETTINGS[..], &[selector]].concat());
     (1..=NODES).for_each(|node| launch(&mut cluster, node, store));
@@ -45,7 +45,7 @@ fn start(store: &Store) -> Cluster {
         ..Default::default()
     };
     let configs = SEGMENT_SETTINGS.into_iter().chain([TIERED]).map(to_config).collect();
-    let new = CreatableTopic { configs, ..topic_on(JOBS, &[1, 2]) };
+    let new = CreatableTopic { configs, ..topic_on(JOBS, replicas) };
     assert_eq!(create(&mut WireClient::connect(cluster.kafka(1)), vec![new], false)[0].1, ErrorCode::None);
     wait_until_settled(&cluster);
     cluster
@@ -184,7 +184,7 @@ fn check_node_local_path(cluster: &mut Cluster, store: &Store, wrong_store: &Sto
 #[test]
 fn replicas_copy_only_the_local_tail_and_can_lead_with_it() {
     let [store, wrong_store] = [Store::new(), Store::new()];
-    let mut cluster = start(&store);
+    let mut cluster = start_three_nodes(&store, &[1, 2]);
     let mut topic = Topic::new(&cluster, JOBS);
     topic.append(3);
     topic.wait_until_tiered();

@@ -1,0 +1,95 @@
+//! Tests of the starts that replicas report after a loss of the metadata (T6).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::{DISABLE, FIRST, Site};
+use crate::base::ids::{LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionIndex, TopicId};
+use crate::controller::tests::world::World;
+use crate::controller::{AdoptStrays, Command, RemoteAction};
+use crate::metadata::nodes::{LogReport, StrayTopic};
+use crate::metadata::remote::RemoteLog;
+use crate::metadata::saved_start::SavedStart;
+
+const END: LogEnd = LogEnd { epoch: LeaderEpoch(0), offset: Offset(60) };
+
+fn tiered(unclean_epoch: i32, offset: i64) -> SavedStart {
+    SavedStart { unclean_epoch: LeaderEpoch(unclean_epoch), offset: Offset(offset), is_tiered: true }
+}
+
+/// Reports the first partition of each topic.
+fn report(site: &mut Site, node: i32, starts: &[(TopicId, SavedStart)]) {
+    let build = |(topic, saved_start): &(TopicId, SavedStart)| {
+        let leader_epoch = site.state(*topic).leader_epoch;
+        let report = LogReport { leader_epoch, state: LogState::Intact, end: Some(END), saved_start: *saved_start };
+        ((*topic, FIRST), report)
+    };
+    let log_reports = Arc::new(starts.iter().map(build).collect());
+    let node = NodeId(node);
+    site.apply(&Command::ReportLogs { node, epoch: site.world.epoch(node), log_reports });
+}
+
+#[test]
+fn the_latest_saved_start_counts_whichever_replica_has_it() {
+    for (first, second, expected) in [
+        (tiered(0, 10), tiered(0, 30), 30),
+        (tiered(0, 30), SavedStart::NONE, 30),
+        // The offsets from 20 to 30 were assigned again while the first replica was away.
+        (tiered(0, 30), tiered(4, 20), 20),
+        (tiered(4, 20), tiered(0, 30), 20),
+    ] {
+        let mut site = Site::new();
+        let orders = site.create_uploaded("orders");
+        let log = site.log(orders).unwrap();
+        site.world.recover(&[]);
+        site.start(1);
+        site.start(2);
+        report(&mut site, 1, &[(orders, first)]);
+        report(&mut site, 2, &[(orders, second)]);
+
+        site.apply(&site.change(orders, RemoteAction::Confirm));
+        assert_eq!(site.log(orders), Some(RemoteLog { start: Offset(expected), ..log }), "{first:?} and {second:?}");
+    }
+}
+
+#[test]
+fn a_replica_that_was_tiered_begins_a_search_that_only_an_operator_can_end() {
+    let mut site = Site { world: World::with_nodes(2) };
+    let orders = site.create("orders", &[]);
+    let plain = site.create("plain", &[]);
+    site.world.recover(&[]);
+    for node in [1, 2] {
+        site.start_with(node, |registration| registration.has_remote_store = false);
+    }
+
+    let saved_start = tiered(0, 10);
+    report(&mut site, 1, &[(orders, saved_start)]);
+    assert_eq!(site.log(orders), Some(RemoteLog { saved_start, ..RemoteLog::UNKNOWN }));
+
+    assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
+    report(&mut site, 1, &[(orders, saved_start), (plain, SavedStart { is_tiered: false, ..saved_start })]);
+    assert_eq!((site.log(orders), site.log(plain)), (None, None));
+}
+
+#[test]
+fn an_adopted_partition_gets_the_latest_start_of_its_strays() {
+    let mut site = Site::new();
+    let topic = site.create("orders", &[]);
+    let index = PartitionIndex(2);
+    for (node, offset) in [(NodeId(1), 10), (NodeId(2), 30)] {
+        let stray = StrayTopic {
+            name: "orders".to_owned(),
+            partitions: BTreeMap::from([(index, END)]),
+            saved_starts: BTreeMap::from([(index, tiered(0, offset))]),
+            ..StrayTopic::default()
+        };
+        let strays = Arc::new(BTreeMap::from([(topic, stray)]));
+        site.apply(&Command::ReportStrays { node, epoch: site.world.epoch(node), strays });
+    }
+
+    let adoption =
+        AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false, partitions: Some(3) };
+    site.world.run_ok(Command::AdoptStrays(adoption));
+    let expected = RemoteLog { saved_start: tiered(0, 30), ..RemoteLog::UNKNOWN };
+    assert_eq!(site.world.image.remote().log(topic, index), Some(expected));
+}
