@@ -181,7 +181,7 @@ impl Restart {
             RecoveredList::Newer(list, segments) => {
                 let uploaded = RemoteLog { start, segments: Some(segments), ..RemoteLog::default() };
                 if self.on_worker(move |_, partition| partition.is_compacted_copy_of(uploaded)).await {
-                    RemoteAction::Confirm
+                    self.keep_list(remote, start).await
                 } else {
                     let version = list.version;
                     RemoteAction::Commit { previous: remote.version, version, start, segments: Some(segments) }
@@ -191,11 +191,7 @@ impl Restart {
                 Some(version) => RemoteAction::Commit { previous: Some(version), version, start, segments: None },
                 None => return Ok(()), // the metadata has changed since this step was planned
             },
-            // The step then runs again. A placeholder needs no start, because it is dropped in favour of the local log.
-            RecoveredList::Unchanged if start > remote.start && !remote.is_placeholder() => {
-                RemoteAction::AdvanceStart(start)
-            }
-            RecoveredList::Unchanged => RemoteAction::Confirm,
+            RecoveredList::Unchanged => self.keep_list(remote, start).await,
         };
 
         let topic = self.partition.topic;
@@ -228,6 +224,16 @@ impl Restart {
             );
         }
         Ok(())
+    }
+
+    /// Returns the next action of a search that adopts no list. After a new start, the search runs again.
+    async fn keep_list(&self, remote: RemoteLog, start: Offset) -> RemoteAction {
+        // A placeholder is dropped in favour of the local log, which may have missed a deletion.
+        let current_start = match remote.is_placeholder() {
+            true => self.on_worker(|_, partition| partition.local_start()).await,
+            false => remote.start,
+        };
+        if start > current_start { RemoteAction::AdvanceStart(start) } else { RemoteAction::Confirm }
     }
 
     /// Compares `remote` with the store. Returns `None` if the metadata has replaced it in the meantime, because a turn

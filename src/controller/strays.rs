@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::configs::to_topic_setting;
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, elections, nodes, remote, remote_guards, topics};
-use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::config::internal_topics::{InternalTopic, TRANSACTION_STATE};
 use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
 use crate::metadata::nodes::{StrayTopic, Strays};
@@ -242,12 +242,16 @@ fn build_partitions(holders: &[(NodeId, &StrayTopic)], first: PartitionIndex) ->
         }
         replicas.sort_unstable();
         let (Reverse((best, _)), leader) = replicas[0];
+
+        // An election leaves no epoch in an idle log, but the starts that are saved from now on must count as later.
+        let saved = holders.iter().filter_map(|(_, stray)| stray.saved_starts.get(&index));
+        let leader_epoch = saved.map(|start| start.unclean_epoch).fold(best.epoch, LeaderEpoch::max).next();
         let state = PartitionState {
             isr: ReplicaSet::at(0),
             leader: Some(leader),
-            leader_epoch: best.epoch.next(),
+            leader_epoch,
             // The new epoch is unclean, because other replicas may have diverged from the leader at any offset.
-            unclean_epoch: Some(best.epoch.next()).filter(|epoch| epoch.0 > 0),
+            unclean_epoch: Some(leader_epoch).filter(|epoch| epoch.0 > 0),
             // Nothing shows whether this cluster or a clone of it wrote the log, so every adoption records the end.
             adopted_end: Some(best),
             ..PartitionState::default()

@@ -45,6 +45,8 @@ pub struct DeleteResult {
     pub log_start: Offset,
     /// A receiver that completes when all live replicas have deleted the records, or `None` if they already have.
     pub replicated: Option<oneshot::Receiver<Result<(), PartitionError>>>,
+    /// Whether the store may have the records, so that only a checkpoint makes their deletion survive a recovery (T6).
+    pub needs_checkpoint: bool,
 }
 
 impl Partition {
@@ -61,7 +63,13 @@ impl Partition {
             state.request_start(self, before, effects)?;
             state.maintenance.was_trimmed = true;
             state.request_maintenance(self, effects);
-            Ok(DeleteResult { log_start: state.start(), replicated: state.wait_for_deletion(before) })
+
+            // The saved start of a tiered partition follows the metadata instead.
+            if state.was_tiered && !state.is_tiered() {
+                state.saved_start.offset = state.saved_start.offset.max(before);
+            }
+            let needs_checkpoint = state.was_tiered || state.is_tiered();
+            Ok(DeleteResult { log_start: state.start(), replicated: state.wait_for_deletion(before), needs_checkpoint })
         })
     }
 

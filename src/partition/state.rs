@@ -100,6 +100,8 @@ pub(super) struct PartitionInner {
     pub(super) has_follower_readers: bool,
     pub(super) maintenance: MaintenanceState,
     pub(super) saved_start: SavedStart,
+    /// Whether the metadata has a removed remote log. The store may still have its records.
+    pub(super) was_tiered: bool,
     pub(super) tiering: TieringState,
     /// Set when a write fails for lack of disk space. A follower does not reopen its stream until space is freed.
     pub(super) is_disk_full: bool,
@@ -272,7 +274,8 @@ impl Partition {
             txn_watches: Watches::default(),
             has_follower_readers: false,
             maintenance: MaintenanceState::default(),
-            saved_start: SavedStart::default(),
+            saved_start: SavedStart::NONE,
+            was_tiered: false,
             tiering: TieringState::default(),
             is_disk_full: false,
             follow_after: Millis(0),

@@ -72,9 +72,11 @@ impl Partitions {
             let (_, assigned) =
                 find_assigned(image, key, self.context.me).filter(|(_, it)| it.state.leader.is_none())?;
             let (state, end) = if stalled.contains(&key) { (LogState::Unreadable, None) } else { self.describe(key)? };
-            let is_needed = assigned.state.awaits_recovery && end.is_some();
-            let replica = self.get(key.0, key.1).filter(|_| is_needed);
-            let saved_start = replica.map_or(SavedStart::NONE, |replica| replica.saved_start());
+            let saved_start = match self.get(key.0, key.1) {
+                _ if !assigned.state.awaits_recovery => SavedStart::NONE,
+                Some(partition) if !stalled.contains(&key) => partition.saved_start(),
+                _ => self.log_dirs.checkpointed_start(key),
+            };
             Some((key, LogReport { leader_epoch: assigned.state.leader_epoch, state, end, saved_start }))
         };
         leaderless.into_iter().filter_map(report).collect()

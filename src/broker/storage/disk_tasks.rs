@@ -13,7 +13,6 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::sync::watch;
 use tokio::time::{MissedTickBehavior, interval, sleep, sleep_until};
 use tracing::{error, info};
 
@@ -103,27 +102,36 @@ async fn remove_discarded(broker: Broker, disk: DiskIndex) {
 
 /// A request for a checkpoint that has everything which happened before the request.
 pub(crate) struct PendingCheckpoint {
-    written: watch::Receiver<u64>,
+    broker: Broker,
+    partition: Arc<Partition>,
+    disk: DiskIndex,
     number: u64,
 }
 
 impl PendingCheckpoint {
     /// Waits until the checkpoint is on the disk. That never happens if the disk has failed.
     pub(crate) async fn written(mut self) {
-        if self.written.wait_for(|written| *written >= self.number).await.is_err() {
-            pending().await
+        loop {
+            let mut written = self.broker.storage().disks[self.disk].checkpoint_written.subscribe();
+            let is_written = written.wait_for(|written| *written >= self.number).await.is_ok();
+            assert!(is_written, "the broker should own the sender");
+
+            // A checkpoint leaves out a replica that has just moved to another disk.
+            if self.broker.storage().log_dirs.disk_of(&self.partition) == self.disk {
+                return;
+            }
+            self = self.broker.request_checkpoint(&self.partition);
         }
     }
 }
 
 impl Broker {
     /// Brings the next checkpoint of a replica's disk forward. All requests until it begins share it.
-    pub(crate) fn request_checkpoint(&self, partition: &Partition) -> PendingCheckpoint {
+    pub(crate) fn request_checkpoint(&self, partition: &Arc<Partition>) -> PendingCheckpoint {
         let disk = self.storage().log_dirs.disk_of(partition);
-        let workers = &self.storage().disks[disk];
-        let number = workers.checkpoints_begun.load(Ordering::SeqCst) + 1;
+        let number = self.storage().disks[disk].checkpoints_begun.load(Ordering::SeqCst) + 1;
         self.storage().log_dirs.dirs()[disk].checkpoint_due.notify_one();
-        PendingCheckpoint { written: workers.checkpoint_written.subscribe(), number }
+        PendingCheckpoint { broker: self.clone(), partition: Arc::clone(partition), disk, number }
     }
 }
 

@@ -37,6 +37,7 @@ use crate::base::world::World;
 use crate::log::{DirMeta, DiskStats, EndEstimate, LastShutdown, LogError};
 use crate::metadata::Image;
 use crate::metadata::nodes::Strays;
+use crate::metadata::saved_start::SavedStart;
 use crate::partition::{Partition, PartitionError};
 pub use catalog::DiskIndex;
 use catalog::{Catalog, CopyId, Entry, Place, SavedOffsets, User};
@@ -361,6 +362,11 @@ impl LogDirs {
     /// Returns the partitions whose copy on a disk is open, is being opened, or takes part in a move.
     pub(crate) fn keys_in_use(&self, disk: DiskIndex) -> Vec<PartitionKey> {
         self.catalog().on_disk(disk).filter(|(_, entry)| !entry.is_free()).map(|(id, _)| id.0).collect()
+    }
+
+    /// Returns the latest start that the checkpoints have of a partition, even if its log is gone or cannot be opened.
+    pub(crate) fn checkpointed_start(&self, key: PartitionKey) -> SavedStart {
+        self.catalog().of(key).map(|(_, entry)| entry.offsets.start).max().unwrap_or_default()
     }
 
     /// Returns the state to report for an open replica's log. Takes the partition lock.

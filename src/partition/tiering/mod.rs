@@ -61,6 +61,11 @@ impl Partition {
         self.lock().start()
     }
 
+    /// Returns the first offset that is on this replica's disk.
+    pub(crate) fn local_start(&self) -> Offset {
+        self.lock().log.log_start()
+    }
+
     /// Returns the remote log as of the last metadata image that this replica has applied, unless it is removed.
     pub fn remote_log(&self) -> Option<RemoteLog> {
         self.lock().remote
@@ -78,12 +83,14 @@ impl Partition {
     /// Takes the remote log from the metadata. Call this before applying a role from the same image, so that a new
     /// leader knows every upload that its predecessors have committed (T6).
     pub fn update_remote_log(self: &Arc<Self>, image: &Image) {
-        let remote = image.remote().live_log(self.topic, self.index);
+        let recorded = image.remote().log(self.topic, self.index);
+        let remote = recorded.filter(|log| !log.is_removed);
         let assigned = image.topics().get(self.topic).and_then(|topic| topic.partition(self.index));
         {
             let mut state = self.lock();
+            state.was_tiered = recorded.is_some_and(|log| log.is_removed);
             if let Some(assigned) = assigned {
-                state.saved_start = state.saved_start.follow(&assigned.state, remote, state.log.log_start());
+                state.saved_start = state.saved_start.follow(self.context.me, assigned, remote, state.log.log_start());
             }
             if state.remote == remote {
                 return;

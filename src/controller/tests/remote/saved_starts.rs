@@ -68,7 +68,8 @@ fn a_replica_that_was_tiered_begins_a_search_that_only_an_operator_can_end() {
 
     assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
     report(&mut site, 1, &[(orders, saved_start), (plain, SavedStart { is_tiered: false, ..saved_start })]);
-    assert_eq!((site.log(orders), site.log(plain)), (None, None));
+    let trimmed = RemoteLog { start: Offset(10), ..RemoteLog::default() };
+    assert_eq!((site.log(orders), site.log(plain)), (Some(trimmed), None));
 }
 
 #[test]
@@ -80,7 +81,7 @@ fn an_adopted_partition_gets_the_latest_start_of_its_strays() {
         let stray = StrayTopic {
             name: "orders".to_owned(),
             partitions: BTreeMap::from([(index, END)]),
-            saved_starts: BTreeMap::from([(index, tiered(0, offset))]),
+            saved_starts: BTreeMap::from([(index, tiered(7, offset))]),
             ..StrayTopic::default()
         };
         let strays = Arc::new(BTreeMap::from([(topic, stray)]));
@@ -90,6 +91,9 @@ fn an_adopted_partition_gets_the_latest_start_of_its_strays() {
     let adoption =
         AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false, partitions: Some(3) };
     site.world.run_ok(Command::AdoptStrays(adoption));
-    let expected = RemoteLog { saved_start: tiered(0, 30), ..RemoteLog::UNKNOWN };
+    let expected = RemoteLog { saved_start: tiered(7, 30), ..RemoteLog::UNKNOWN };
     assert_eq!(site.world.image.remote().log(topic, index), Some(expected));
+
+    let state = site.world.image.topics().get(topic).unwrap().partition(index).unwrap().state;
+    assert_eq!(state.unclean_epoch, Some(LeaderEpoch(8)));
 }

@@ -149,12 +149,11 @@ async fn finish(
     };
     let to_code = |error| partitions::report_error(context, topic, partition_index, &error);
     let error_code = outcome.map_or_else(to_code, |()| ErrorCode::None);
-    let needs_checkpoint = !error_code.is_error() && partition.remote_log().is_some();
+    let needs_checkpoint = !error_code.is_error() && deleted.needs_checkpoint;
     let checkpoint = needs_checkpoint.then(|| partitions::request_checkpoint(context, &partition));
-    match partition.low_watermark() {
-        Ok(low) if !error_code.is_error() => {
-            (DeleteRecordsPartitionResult { low_watermark: low.0, ..result }, checkpoint)
-        }
-        _ => (DeleteRecordsPartitionResult { error_code, ..result }, checkpoint),
-    }
+    let result = match partition.low_watermark() {
+        Ok(low) if !error_code.is_error() => DeleteRecordsPartitionResult { low_watermark: low.0, ..result },
+        _ => DeleteRecordsPartitionResult { error_code, ..result },
+    };
+    (result, checkpoint)
 }

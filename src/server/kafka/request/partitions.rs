@@ -26,7 +26,7 @@ pub fn partition(context: &RequestContext, topic: &Topic, index: i32) -> Result<
 }
 
 /// Requests a checkpoint of the disk that has this broker's replica.
-pub(crate) fn request_checkpoint(context: &RequestContext, partition: &Partition) -> PendingCheckpoint {
+pub(crate) fn request_checkpoint(context: &RequestContext, partition: &Arc<Partition>) -> PendingCheckpoint {
     context.listener_context().raw_broker().request_checkpoint(partition)
 }
 

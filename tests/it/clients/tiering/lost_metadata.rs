@@ -95,16 +95,11 @@ fn a_recovery_that_lacks_the_url_of_the_store_hides_no_remote_record() {
     topic.wait_for_start(0);
 }
 
-#[test]
-fn a_deletion_that_the_elected_replica_has_missed_survives_a_recovery() {
-    let store = Store::new();
-    let mut cluster = start_three_nodes(&store, &[2, 1]);
-    let mut topic = Topic::new(&cluster, JOBS);
-    topic.append(4);
-    topic.wait_until_tiered();
+/// Deletes the first five records while node 2 is away, and restores a backup in which that node leads.
+fn trim_and_restore(mut cluster: Cluster, topic: &Topic) {
     let backup = back_up(&cluster, "backup");
 
-    // The logs stay equally long, so the recovery prefers node 2, which leads in the backup.
+    // The logs stay equally long, so the recovery prefers node 2.
     cluster.stop(2);
     trim(&cluster, JOBS, 5);
     [1, 3].into_iter().for_each(|node| cluster.kill(node));
@@ -112,6 +107,45 @@ fn a_deletion_that_the_elected_replica_has_missed_survives_a_recovery() {
     restore_and_restart(&mut cluster, &backup);
     (2..=3).for_each(|node| cluster.restart(node));
     topic.wait_for_start(5);
+}
+
+#[test]
+fn a_deletion_of_remote_records_survives_a_recovery_whose_leader_has_missed_it() {
+    let store = Store::new();
+    let cluster = start_three_nodes(&store, &[2, 1]);
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(4);
+    topic.wait_until_tiered();
+    trim_and_restore(cluster, &topic);
+}
+
+#[test]
+fn a_deletion_before_the_first_upload_survives_a_recovery_whose_leader_has_missed_it() {
+    let store = Store::new();
+    let cluster = start_three_nodes(&store, &[2, 1]);
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(1);
+    trim_and_restore(cluster, &topic);
+}
+
+#[test]
+fn a_deletion_after_tiering_was_switched_off_survives_a_recovery() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+
+    // The keeper cannot delete the objects while the store is away.
+    store.take_away();
+    let off = "--config remote.storage.enable=false --config remote.log.delete.on.disable=true";
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {off}"), 0, "");
+    topic.wait_for_start(topic.tail());
+    trim(&cluster, JOBS, topic.tail() + 5);
+    cluster.kill(1);
+
+    store.bring_back();
+    restore_and_restart(&mut cluster, &backup);
+    topic.wait_for_start(topic.tail() + 5);
 }
 
 #[test]
