@@ -20,7 +20,8 @@ use crate::base::ids::{LeaderEpoch, Offset};
 use crate::controller::{Command, RemoteAction, RemoteCommand, RemoteLogChange};
 use crate::metadata::remote::RemoteLog;
 use crate::partition::{
-    Partition, PartitionError, RecoveredList, RestartStep, RestartWork, StartState, find_recovered_list,
+    Partition, PartitionError, RecoveredList, RestartStep, RestartWork, StartState, find_missed_deletion,
+    find_recovered_list,
 };
 use crate::remote::{RemoteAccess, RemoteError};
 
@@ -172,27 +173,13 @@ impl Restart {
 
     /// Commits the segment list that the recovered metadata has lost, drops one that was deleted since, or confirms it.
     async fn adopt(&self, remote: RemoteLog, leader_epoch: LeaderEpoch) -> Result<(), StepError> {
-        let Some((found, start)) = self.search(remote).await? else { return Ok(()) };
-        let action = match found {
-            // This leader's records would follow ones of a later epoch.
-            RecoveredList::Newer(list, _) if list.leader_epoch >= leader_epoch => {
-                return Err(StepError::LaterEpoch(list.leader_epoch));
-            }
-            RecoveredList::Newer(list, segments) => {
-                let uploaded = RemoteLog { start, segments: Some(segments), ..RemoteLog::default() };
-                if self.on_worker(move |_, partition| partition.is_compacted_copy_of(uploaded)).await {
-                    self.keep_list(remote, start).await
-                } else {
-                    let version = list.version;
-                    RemoteAction::Commit { previous: remote.version, version, start, segments: Some(segments) }
-                }
-            }
-            RecoveredList::Deleted => match remote.version {
-                Some(version) => RemoteAction::Commit { previous: Some(version), version, start, segments: None },
-                None => return Ok(()), // the metadata has changed since this step was planned
-            },
-            RecoveredList::Unchanged => self.keep_list(remote, start).await,
+        // The local records that were deleted go first. That needs no store, so it also holds if an operator gives the
+        // store up. The step then runs again.
+        let action = match self.on_worker(|_, partition| find_missed_deletion(partition)).await {
+            Some(start) => Some(RemoteAction::AdvanceStart(start)),
+            None => self.decide_from_store(remote, leader_epoch).await?,
         };
+        let Some(action) = action else { return Ok(()) };
 
         let topic = self.partition.topic;
         let index = self.partition.index;
@@ -226,14 +213,38 @@ impl Restart {
         Ok(())
     }
 
-    /// Returns the next action of a search that adopts no list. After a new start, the search runs again.
-    async fn keep_list(&self, remote: RemoteLog, start: Offset) -> RemoteAction {
-        // A placeholder is dropped in favour of the local log, which may have missed a deletion.
-        let current_start = match remote.is_placeholder() {
-            true => self.on_worker(|_, partition| partition.local_start()).await,
-            false => remote.start,
+    /// Returns the change that follows from a search, or `None` if the metadata has changed in the meantime.
+    async fn decide_from_store(
+        &self,
+        remote: RemoteLog,
+        leader_epoch: LeaderEpoch,
+    ) -> Result<Option<RemoteAction>, StepError> {
+        let Some((found, start)) = self.search(remote).await? else { return Ok(None) };
+        let action = match found {
+            // This leader's records would follow ones of a later epoch.
+            RecoveredList::Newer(list, _) if list.leader_epoch >= leader_epoch => {
+                return Err(StepError::LaterEpoch(list.leader_epoch));
+            }
+            RecoveredList::Newer(list, segments) => {
+                let uploaded = RemoteLog { start, segments: Some(segments), ..RemoteLog::default() };
+                if self.on_worker(move |_, partition| partition.is_compacted_copy_of(uploaded)).await {
+                    RemoteAction::Confirm
+                } else {
+                    let version = list.version;
+                    RemoteAction::Commit { previous: remote.version, version, start, segments: Some(segments) }
+                }
+            }
+            RecoveredList::Deleted => match remote.version {
+                Some(version) => RemoteAction::Commit { previous: Some(version), version, start, segments: None },
+                None => return Ok(None),
+            },
+            // The step then runs again. A placeholder needs no start, because it is dropped in favour of the local log.
+            RecoveredList::Unchanged if start > remote.start && !remote.is_placeholder() => {
+                RemoteAction::AdvanceStart(start)
+            }
+            RecoveredList::Unchanged => RemoteAction::Confirm,
         };
-        if start > current_start { RemoteAction::AdvanceStart(start) } else { RemoteAction::Confirm }
+        Ok(Some(action))
     }
 
     /// Compares `remote` with the store. Returns `None` if the metadata has replaced it in the meantime, because a turn

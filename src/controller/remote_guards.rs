@@ -98,10 +98,7 @@ pub(super) fn confirm(log: RemoteLog) -> Option<RemoteLog> {
 /// Lets the leaders of a topic go on without the store, because an operator has given up its remote records.
 pub(super) fn end_searches(draft: &mut Draft<'_>, topic: TopicId) {
     let searching = draft.image().remote().logs_of(topic).filter(|(_, log)| log.is_recovered && !log.is_removed);
-
-    // The leader may have missed a deletion, so even a placeholder must pass its saved start on.
-    let end = |log: RemoteLog| if log.saved_start.offset > log.start { Some(log.confirmed()) } else { confirm(log) };
-    let logs: Vec<_> = searching.map(|(index, log)| (index, end(log))).collect();
+    let logs: Vec<_> = searching.map(|(index, log)| (index, confirm(log))).collect();
     if !logs.is_empty() {
         draft.record(MetadataRecord::Remote(RemoteRecord::LogsChanged { topic, logs }));
     }

@@ -243,9 +243,9 @@ fn build_partitions(holders: &[(NodeId, &StrayTopic)], first: PartitionIndex) ->
         replicas.sort_unstable();
         let (Reverse((best, _)), leader) = replicas[0];
 
-        // An election leaves no epoch in an idle log, but the starts that are saved from now on must count as later.
+        // An election leaves no epoch in an idle log, but no saved start may apply to the records that follow.
         let saved = holders.iter().filter_map(|(_, stray)| stray.saved_starts.get(&index));
-        let leader_epoch = saved.map(|start| start.unclean_epoch).fold(best.epoch, LeaderEpoch::max).next();
+        let leader_epoch = saved.map(|start| start.leader_epoch).fold(best.epoch, LeaderEpoch::max).next();
         let state = PartitionState {
             isr: ReplicaSet::at(0),
             leader: Some(leader),

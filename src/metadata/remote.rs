@@ -84,8 +84,7 @@ impl RemoteLog {
 
     /// Returns this log as it is once no leader has to look for a newer one.
     pub(crate) fn confirmed(self) -> Self {
-        let start = self.start.max(self.saved_start.offset);
-        Self { start, is_recovered: false, saved_start: SavedStart::NONE, ..self }
+        Self { is_recovered: false, saved_start: SavedStart::NONE, ..self }
     }
 
     /// Returns the offset from which the next upload continues.

@@ -123,17 +123,17 @@ pub(crate) fn decode_log(it: proto::RemoteLog) -> RemoteLog {
 }
 
 pub(super) fn encode_saved_start(start: SavedStart) -> Option<proto::SavedStart> {
-    let SavedStart { unclean_epoch, offset, is_tiered } = start;
+    let SavedStart { leader_epoch, offset, is_tiered } = start;
     (start != SavedStart::NONE).then_some(proto::SavedStart {
-        unclean_epoch: unclean_epoch.0,
+        leader_epoch: leader_epoch.0,
         offset: offset.0,
         is_tiered,
     })
 }
 
 pub(super) fn decode_saved_start(it: Option<proto::SavedStart>) -> SavedStart {
-    let proto::SavedStart { unclean_epoch, offset, is_tiered } = it.unwrap_or_default();
-    SavedStart { unclean_epoch: LeaderEpoch(unclean_epoch), offset: Offset(offset), is_tiered }
+    let proto::SavedStart { leader_epoch, offset, is_tiered } = it.unwrap_or_default();
+    SavedStart { leader_epoch: LeaderEpoch(leader_epoch), offset: Offset(offset), is_tiered }
 }
 
 pub(crate) fn encode_upload_id(id: UploadId) -> proto::UploadId {

@@ -119,7 +119,7 @@ fn cluster_history() -> Vec<MetadataRecord> {
 /// Returns a report of each log state, with and without an end.
 fn log_reports() -> LogReports {
     let end = LogEnd { epoch: LeaderEpoch(1), offset: Offset(40) };
-    let saved_start = SavedStart { unclean_epoch: LeaderEpoch(1), offset: Offset(7), is_tiered: true };
+    let saved_start = SavedStart { leader_epoch: LeaderEpoch(1), offset: Offset(7), is_tiered: true };
     let reports = LogState::ALL.into_iter().flat_map(|state| {
         [None, Some(LogEnd::EMPTY), Some(end)].map(|end| LogReport {
             leader_epoch: LeaderEpoch(2),

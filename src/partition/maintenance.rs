@@ -22,6 +22,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::time::Millis;
 use crate::log::{CleanedSegment, CleanerInput, Compaction, DeletedFiles, DirtyRange, Flush, LastBatch, LogError};
+use crate::metadata::saved_start::SavedStart;
 use crate::replication_rules::Durability;
 use crate::replication_rules::producers::ProducerRow;
 
@@ -63,11 +64,6 @@ impl Partition {
             state.request_start(self, before, effects)?;
             state.maintenance.was_trimmed = true;
             state.request_maintenance(self, effects);
-
-            // The saved start of a tiered partition follows the metadata instead.
-            if state.was_tiered && !state.is_tiered() {
-                state.saved_start.offset = state.saved_start.offset.max(before);
-            }
             let needs_checkpoint = state.was_tiered || state.is_tiered();
             Ok(DeleteResult { log_start: state.start(), replicated: state.wait_for_deletion(before), needs_checkpoint })
         })
@@ -433,8 +429,15 @@ impl PartitionInner {
             return Ok(());
         }
         self.log.advance_log_start(start)?;
+        let is_deletion_to_save = self.was_tiered && !self.is_tiered();
         if let Role::Leading(leader) = &mut self.role {
             leader.core.on_log_start(start);
+
+            // A follower cannot tell a deletion from local retention, because its metadata may be behind.
+            if is_deletion_to_save {
+                let leader_epoch = leader.core.leader_epoch();
+                self.saved_start = SavedStart { leader_epoch, offset: start, is_tiered: false };
+            }
         }
         self.wake_readers(effects);
         self.notify_followers(partition, effects);

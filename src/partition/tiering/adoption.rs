@@ -42,6 +42,14 @@ pub(crate) enum RecoveredList {
     Deleted,
 }
 
+/// Returns the saved start, if it deletes records that a recovered partition's local log has. Takes the partition lock.
+pub(crate) fn find_missed_deletion(partition: &Partition) -> Option<Offset> {
+    let history = LogHistory::of(partition);
+    let remote = history.remote.filter(|remote| remote.is_recovered)?;
+    let start = history.known_start(&[]);
+    (start > history.start.max(remote.start)).then_some(start)
+}
+
 /// Compares a recovered remote log with the store. Returns the result, and the offset at which the records then begin.
 /// Fails and locks like [`find_adoptable_list`].
 pub(crate) async fn find_recovered_list(
@@ -64,15 +72,14 @@ pub(crate) async fn find_recovered_list(
              gone for good"
         )));
     }
-    let (found, start) = match (newer, history.start_without_list().filter(|_| listed_end.is_none())) {
+    Ok(match (newer, history.start_without_list().filter(|_| listed_end.is_none())) {
         (Some((list, segments)), _) => {
-            let start = list.start;
+            let start = list.start.max(history.known_start(&list.epochs));
             (RecoveredList::Newer(list, segments), start)
         }
-        (None, Some(start)) => (RecoveredList::Deleted, start),
-        (None, None) => (RecoveredList::Unchanged, Offset(0)),
-    };
-    Ok((found, start.max(history.known_start())))
+        (None, Some(start)) => (RecoveredList::Deleted, start.max(history.known_start(&[]))),
+        (None, None) => (RecoveredList::Unchanged, history.known_start(&[])),
+    })
 }
 
 /// Returns the newest segment list in the store that is newer than the partition's remote log, and whose records no
@@ -198,7 +205,7 @@ async fn choose_list(
 /// Fails if adopting a list could do harm, in case another copy of the cluster has written it (T6).
 fn check_harmless(key: PartitionKey, candidate: &Candidate, history: &LogHistory) -> Result<(), RemoteError> {
     let Candidate { list, segments, local, verdict } = candidate;
-    let start = history.known_start();
+    let start = history.known_start(&[]);
     let harm = match verdict {
         ListVerdict::Accepted => return Ok(()),
         // A copy that has run for less than a round leaves no fork marker, so this applies to every list.
@@ -268,9 +275,20 @@ impl LogHistory {
         }
     }
 
-    /// Returns the offset before which this cluster is known to have deleted all records.
-    fn known_start(&self) -> Offset {
-        self.remote.map_or(self.start, |remote| remote.start.max(self.saved_start.offset))
+    /// Returns the offset before which this cluster is known to have deleted all records of the local log, and of a
+    /// segment list with these epochs.
+    fn known_start(&self, list_epochs: &[EpochStart]) -> Offset {
+        let Some(remote) = self.remote else { return self.start };
+        let saved = self.saved_start;
+
+        // Metadata that has later records is more recent than the saved start.
+        if remote.segments.is_some_and(|segments| segments.last_epoch > saved.leader_epoch) {
+            return remote.start;
+        }
+
+        // A record of a later epoch was written after the deletion, even if its offset is lower.
+        let later = self.epochs.iter().chain(list_epochs).filter(|entry| entry.epoch > saved.leader_epoch);
+        later.map(|entry| entry.start).fold(saved.offset, Offset::min).max(remote.start)
     }
 
     /// Returns the end of the segment list that the metadata names, if that list is among the `objects`.
@@ -284,7 +302,7 @@ impl LogHistory {
     fn find_missing_records(&self, stored_end: Option<Offset>) -> Option<Range<Offset>> {
         // The local start of a partition that may never have been tiered is simply its start.
         let remote = self.remote.filter(|remote| !remote.is_placeholder() || self.saved_start.is_tiered)?;
-        let start = self.known_start().max(stored_end.unwrap_or_default());
+        let start = self.known_start(&[]).max(stored_end.unwrap_or_default());
         let end = self.local_start_as_leader(remote);
         (start < end).then_some(start..end)
     }
@@ -606,6 +624,24 @@ mod tests {
             let log = LogHistory { remote: Some(remote), saved_start, ..history(local.start, local.end, &[]) };
             let missing = log.find_missing_records(stored_end.map(Offset));
             assert_eq!(missing.map(|range| range.start.0..range.end.0), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn a_saved_start_deletes_no_record_of_a_later_epoch() {
+        let saved_start = SavedStart { leader_epoch: LeaderEpoch(3), offset: Offset(50), is_tiered: true };
+        let listed = |epoch| {
+            let segments = Some(RemoteSegments { last_epoch: LeaderEpoch(epoch), ..RemoteSegments::default() });
+            RemoteLog { start: Offset(10), segments, ..RemoteLog::UNKNOWN }
+        };
+        for (case, remote, local, list, expected) in [
+            ("the later records follow the deleted ones", listed(3), history(0, 90, &[(1, 0), (8, 60)]), 60, 50),
+            ("the log has reused offsets", RemoteLog::UNKNOWN, history(0, 90, &[(1, 0), (8, 40)]), 60, 40),
+            ("only the list has them", RemoteLog::UNKNOWN, history(80, 90, &[(8, 80)]), 40, 40),
+            ("the metadata is more recent", listed(8), history(80, 90, &[(8, 80)]), 60, 10),
+        ] {
+            let log = LogHistory { remote: Some(remote), saved_start, ..local };
+            assert_eq!(log.known_start(&epochs(&[(1, 0), (8, list)])), Offset(expected), "{case}");
         }
     }
 

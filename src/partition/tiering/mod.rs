@@ -61,11 +61,6 @@ impl Partition {
         self.lock().start()
     }
 
-    /// Returns the first offset that is on this replica's disk.
-    pub(crate) fn local_start(&self) -> Offset {
-        self.lock().log.log_start()
-    }
-
     /// Returns the remote log as of the last metadata image that this replica has applied, unless it is removed.
     pub fn remote_log(&self) -> Option<RemoteLog> {
         self.lock().remote
@@ -90,7 +85,7 @@ impl Partition {
             let mut state = self.lock();
             state.was_tiered = recorded.is_some_and(|log| log.is_removed);
             if let Some(assigned) = assigned {
-                state.saved_start = state.saved_start.follow(self.context.me, assigned, remote, state.log.log_start());
+                state.saved_start = state.saved_start.follow(&assigned.state, remote);
             }
             if state.remote == remote {
                 return;

@@ -4,7 +4,7 @@
 //! cluster <identity>
 //! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash>
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
-//!     <high watermark> <cleaned to> <start> <unclean epoch> <tiered|local> <aborts in sealed segments>
+//!     <high watermark> <cleaned to> <start> <its epoch> <tiered|local> <aborts in sealed segments>
 //!     <aborts in the last segment> <origin> <end epoch>/<end offset>/<bytes> [start-unknown]
 //! crc <checksum>
 //! ```
@@ -63,7 +63,7 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
 
     let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes } = entry.offsets;
     write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to}")?;
-    write!(text, " {} {} {}", start.offset, start.unclean_epoch, if start.is_tiered { "tiered" } else { "local" })?;
+    write!(text, " {} {} {}", start.offset, start.leader_epoch, if start.is_tiered { "tiered" } else { "local" })?;
     write!(text, " {} {}", txn_indexes.sealed, txn_indexes.in_last)?;
     match entry.origin {
         Some(origin) => write!(text, " {origin}")?,
@@ -116,7 +116,7 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     let without_flag = line.strip_suffix(START_UNKNOWN);
     let fields: Vec<&str> = without_flag.unwrap_or(line).split(' ').collect();
     let [name, partition, topic, generation, state, shutdown, rest @ ..] = &fields[..] else { return None };
-    let [offsets @ .., unclean_epoch, tier, sealed, in_last, origin, end] = rest else { return None };
+    let [offsets @ .., leader_epoch, tier, sealed, in_last, origin, end] = rest else { return None };
     let manifest = Manifest::unknown(topic.parse().ok()?, PartitionIndex(partition.parse().ok()?));
     let manifest = Manifest { generation: generation.parse().ok()?, ..manifest };
     let mut entry = Entry::new(manifest, (*name).into(), disk, Place::Gone);
@@ -126,8 +126,8 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
 
     let offsets: Vec<Offset> = offsets.iter().map(|offset| offset.parse().ok().map(Offset)).collect::<Option<_>>()?;
     let [log_start, recovery_point, high_watermark, cleaned_to, start] = offsets[..] else { return None };
-    let unclean_epoch = LeaderEpoch(unclean_epoch.parse().ok()?);
-    let start = SavedStart { unclean_epoch, offset: start, is_tiered: *tier == "tiered" };
+    let leader_epoch = LeaderEpoch(leader_epoch.parse().ok()?);
+    let start = SavedStart { leader_epoch, offset: start, is_tiered: *tier == "tiered" };
     let txn_indexes = TxnIndexCount { sealed: sealed.parse().ok()?, in_last: in_last.parse().ok()? };
     entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes };
     if *origin != "-" {
@@ -152,7 +152,7 @@ mod tests {
         let manifest = Manifest::unknown(TopicId(Uuid([7; 16])), PartitionIndex(3));
         let open = Entry::new(manifest, "crc".into(), 0, Place::Top);
         let offsets = SavedOffsets { recovery_point: Offset(8), high_watermark: Offset(7), ..SavedOffsets::default() };
-        let start = SavedStart { unclean_epoch: LeaderEpoch(2), offset: Offset(3), is_tiered: true };
+        let start = SavedStart { leader_epoch: LeaderEpoch(2), offset: Offset(3), is_tiered: true };
         let kept = Entry {
             offsets: SavedOffsets { start, ..offsets },
             is_start_unknown: true,

@@ -13,8 +13,8 @@ use crate::metadata::saved_start::SavedStart;
 
 const END: LogEnd = LogEnd { epoch: LeaderEpoch(0), offset: Offset(60) };
 
-fn tiered(unclean_epoch: i32, offset: i64) -> SavedStart {
-    SavedStart { unclean_epoch: LeaderEpoch(unclean_epoch), offset: Offset(offset), is_tiered: true }
+fn tiered(leader_epoch: i32, offset: i64) -> SavedStart {
+    SavedStart { leader_epoch: LeaderEpoch(leader_epoch), offset: Offset(offset), is_tiered: true }
 }
 
 /// Reports the first partition of each topic.
@@ -32,11 +32,11 @@ fn report(site: &mut Site, node: i32, starts: &[(TopicId, SavedStart)]) {
 #[test]
 fn the_latest_saved_start_counts_whichever_replica_has_it() {
     for (first, second, expected) in [
-        (tiered(0, 10), tiered(0, 30), 30),
-        (tiered(0, 30), SavedStart::NONE, 30),
+        (tiered(0, 10), tiered(0, 30), tiered(0, 30)),
+        (tiered(0, 30), SavedStart::NONE, tiered(0, 30)),
         // The offsets from 20 to 30 were assigned again while the first replica was away.
-        (tiered(0, 30), tiered(4, 20), 20),
-        (tiered(4, 20), tiered(0, 30), 20),
+        (tiered(0, 30), tiered(4, 20), tiered(4, 20)),
+        (tiered(4, 20), tiered(0, 30), tiered(4, 20)),
     ] {
         let mut site = Site::new();
         let orders = site.create_uploaded("orders");
@@ -46,9 +46,11 @@ fn the_latest_saved_start_counts_whichever_replica_has_it() {
         site.start(2);
         report(&mut site, 1, &[(orders, first)]);
         report(&mut site, 2, &[(orders, second)]);
+        assert_eq!(site.log(orders).unwrap().saved_start, expected, "{first:?} and {second:?}");
 
+        // Only the leader can tell whether the start applies to its records.
         site.apply(&site.change(orders, RemoteAction::Confirm));
-        assert_eq!(site.log(orders), Some(RemoteLog { start: Offset(expected), ..log }), "{first:?} and {second:?}");
+        assert_eq!(site.log(orders), Some(log));
     }
 }
 
@@ -68,8 +70,7 @@ fn a_replica_that_was_tiered_begins_a_search_that_only_an_operator_can_end() {
 
     assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
     report(&mut site, 1, &[(orders, saved_start), (plain, SavedStart { is_tiered: false, ..saved_start })]);
-    let trimmed = RemoteLog { start: Offset(10), ..RemoteLog::default() };
-    assert_eq!((site.log(orders), site.log(plain)), (Some(trimmed), None));
+    assert_eq!((site.log(orders), site.log(plain)), (None, None));
 }
 
 #[test]
