@@ -38,7 +38,7 @@ pub struct RemoteLogChange {
 /// A change to a remote log. `previous` is the version that the attempt was built on, even that of a removed log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RemoteAction {
-    /// Replaces the segment list. Neither the start nor the end falls, except that a recovered log may drop a list
+    /// Replaces the segment list. Neither the firm start nor the end falls, except that a recovered log may drop a list
     /// which the store no longer has. That keeps the version, so that `dohle remote claim` notices if the list returns.
     Commit { previous: Option<UploadId>, version: UploadId, start: Offset, segments: Option<RemoteSegments> },
     /// Raises the start. Creates the remote log if there is none, or revives a removed one without its segments.
@@ -121,6 +121,7 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
     };
     match action {
         RemoteAction::Commit { previous, version, start, segments } => {
+            let old = RemoteLog { start: old.firm_start(), ..old };
             let new = RemoteLog { start: start.max(old.start), version: Some(version), segments, ..Default::default() };
 
             // Another cluster may delete what this one has uploaded to a foreign directory. But lost metadata makes the

@@ -82,6 +82,12 @@ impl RemoteLog {
         Self { version: None, saved_start: SavedStart::NONE, ..*self } == Self::UNKNOWN
     }
 
+    /// Returns the offset below which an adopted list cannot lower the start. A start that rests on the saved one does
+    /// not count, because the list may have records of a later epoch, to which that does not apply.
+    pub(crate) fn firm_start(&self) -> Offset {
+        if self.start > self.saved_start.offset { self.start } else { Offset(0) }
+    }
+
     /// Returns this log as it is once no leader has to look for a newer one.
     pub(crate) fn confirmed(self) -> Self {
         Self { is_recovered: false, saved_start: SavedStart::NONE, ..self }

@@ -121,8 +121,9 @@ impl<'a> Attempt<'a> {
         let found = self.access.run(search).await.ok_or(JobError::Outdated)??;
 
         let removed_version = self.recorded.and_then(|log| log.version);
-        let Some((list, _)) = found.filter(|(list, _)| Some(list.version) > removed_version) else { return Ok(None) };
-        let start = choose_adopted_start(&list, start);
+        let found = found.filter(|(list, _)| Some(list.version) > removed_version);
+        let Some((list, saved_start)) = found else { return Ok(None) };
+        let start = choose_adopted_start(&list, start).max(saved_start);
         let has_records = list.segments.last().is_some_and(|last| last.end > start);
         Ok(has_records.then_some((list, start)))
     }

@@ -83,7 +83,8 @@ pub(crate) async fn find_recovered_list(
 }
 
 /// Returns the newest segment list in the store that is newer than the partition's remote log, and whose records no
-/// later leader has replaced. The local log must also continue the list.
+/// later leader has replaced. The local log must also continue the list. Also returns the offset before which this
+/// replica knows the list's records as deleted.
 ///
 /// Fails if the newest list is corrupt, because passing over it could give up its records. Also fails if two lists
 /// disagree and nothing shows which is this cluster's. Takes the partition lock only on a worker, so it may run on the
@@ -91,11 +92,14 @@ pub(crate) async fn find_recovered_list(
 pub(crate) async fn find_adoptable_list(
     access: &RemoteAccess,
     partition: &Arc<Partition>,
-) -> Result<Option<(SegmentList, RemoteSegments)>, RemoteError> {
+) -> Result<Option<(SegmentList, Offset)>, RemoteError> {
     let bucket = access.bucket()?;
     let (objects, takeovers, history) = survey(access, &bucket, partition).await?;
     let key = (partition.topic, partition.index);
-    Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, true)).await
+    let found = Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, true)).await?;
+    let Some((list, _)) = found else { return Ok(None) };
+    let saved_start = history.limit_saved_start(&list.epochs);
+    Ok(Some((list, saved_start)))
 }
 
 /// Returns what the store and the replica have of a partition.
@@ -279,16 +283,18 @@ impl LogHistory {
     /// segment list with these epochs.
     fn known_start(&self, list_epochs: &[EpochStart]) -> Offset {
         let Some(remote) = self.remote else { return self.start };
-        let saved = self.saved_start;
 
         // Metadata that has later records is more recent than the saved start.
-        if remote.segments.is_some_and(|segments| segments.last_epoch > saved.leader_epoch) {
+        if remote.segments.is_some_and(|segments| segments.last_epoch > self.saved_start.leader_epoch) {
             return remote.start;
         }
+        self.limit_saved_start(list_epochs).max(remote.firm_start())
+    }
 
-        // A record of a later epoch was written after the deletion, even if its offset is lower.
-        let later = self.epochs.iter().chain(list_epochs).filter(|entry| entry.epoch > saved.leader_epoch);
-        later.map(|entry| entry.start).fold(saved.offset, Offset::min).max(remote.start)
+    /// Lowers the saved start to the first record of a later epoch, because that was written after the deletion.
+    fn limit_saved_start(&self, list_epochs: &[EpochStart]) -> Offset {
+        let later = self.epochs.iter().chain(list_epochs).filter(|entry| entry.epoch > self.saved_start.leader_epoch);
+        later.map(|entry| entry.start).fold(self.saved_start.offset, Offset::min)
     }
 
     /// Returns the end of the segment list that the metadata names, if that list is among the `objects`.
@@ -634,10 +640,12 @@ mod tests {
             let segments = Some(RemoteSegments { last_epoch: LeaderEpoch(epoch), ..RemoteSegments::default() });
             RemoteLog { start: Offset(10), segments, ..RemoteLog::UNKNOWN }
         };
+        let applied = RemoteLog { start: Offset(50), saved_start, ..RemoteLog::UNKNOWN };
         for (case, remote, local, list, expected) in [
             ("the later records follow the deleted ones", listed(3), history(0, 90, &[(1, 0), (8, 60)]), 60, 50),
             ("the log has reused offsets", RemoteLog::UNKNOWN, history(0, 90, &[(1, 0), (8, 40)]), 60, 40),
             ("only the list has them", RemoteLog::UNKNOWN, history(80, 90, &[(8, 80)]), 40, 40),
+            ("the start was applied before the search", applied, history(0, 45, &[(1, 0)]), 40, 40),
             ("the metadata is more recent", listed(8), history(80, 90, &[(8, 80)]), 60, 10),
         ] {
             let log = LogHistory { remote: Some(remote), saved_start, ..local };

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{DISABLE, FIRST, Site};
+use super::{DISABLE, FIRST, Site, segments};
 use crate::base::ids::{LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionIndex, TopicId};
 use crate::controller::tests::world::World;
 use crate::controller::{AdoptStrays, Command, RemoteAction};
@@ -51,6 +51,25 @@ fn the_latest_saved_start_counts_whichever_replica_has_it() {
         // Only the leader can tell whether the start applies to its records.
         site.apply(&site.change(orders, RemoteAction::Confirm));
         assert_eq!(site.log(orders), Some(log));
+    }
+}
+
+#[test]
+fn only_a_start_that_rests_on_the_saved_one_can_fall_to_that_of_an_adopted_list() {
+    for (start, expected) in [(50, 40), (55, 55)] {
+        let mut site = Site::new();
+        let orders = site.create("orders", &[]);
+        site.world.recover(&[]);
+        for node in [1, 2] {
+            site.start(node);
+            report(&mut site, node, &[(orders, tiered(3, 50))]);
+        }
+        site.apply(&site.change(orders, RemoteAction::AdvanceStart(Offset(start))));
+
+        let segments = Some(segments(70));
+        let adoption = RemoteAction::Commit { previous: None, version: site.new_id(), start: Offset(40), segments };
+        site.apply(&site.change(orders, adoption));
+        assert_eq!(site.log(orders).unwrap().start, Offset(expected));
     }
 }
 
