@@ -85,7 +85,7 @@ impl RemoteLog {
     /// Returns the offset below which an adopted list cannot lower the start. A start that rests on the saved one does
     /// not count, because the list may have records of a later epoch, to which that does not apply.
     pub(crate) fn firm_start(&self) -> Offset {
-        if self.start > self.saved_start.offset { self.start } else { Offset(0) }
+        if self.start == self.saved_start.offset { Offset(0) } else { self.start }
     }
 
     /// Returns this log as it is once no leader has to look for a newer one.

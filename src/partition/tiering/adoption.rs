@@ -65,7 +65,9 @@ pub(crate) async fn find_recovered_list(
 
     // A bucket that is still being copied looks the same as one whose objects were deleted (T6).
     let stored_end = newer.as_ref().map(|(_, segments)| segments.end).or(listed_end);
-    if let Some(Range { start, end }) = history.find_missing_records(stored_end).filter(|_| !is_accepted) {
+    let known_start = history.known_start(newer.as_ref().map_or(&[][..], |(list, _)| &list.epochs));
+    let missing = history.find_missing_records(known_start, stored_end);
+    if let Some(Range { start, end }) = missing.filter(|_| !is_accepted) {
         return Err(RemoteError::Undecided(format!(
             "no .list object in the store has the records from offset {start} to {end}, and nothing shows that this \
              cluster has deleted them; put the objects back, or run `dohle remote claim --adopt-uploads` if they are \
@@ -74,11 +76,11 @@ pub(crate) async fn find_recovered_list(
     }
     Ok(match (newer, history.start_without_list().filter(|_| listed_end.is_none())) {
         (Some((list, segments)), _) => {
-            let start = list.start.max(history.known_start(&list.epochs));
+            let start = list.start.max(known_start);
             (RecoveredList::Newer(list, segments), start)
         }
-        (None, Some(start)) => (RecoveredList::Deleted, start.max(history.known_start(&[]))),
-        (None, None) => (RecoveredList::Unchanged, history.known_start(&[])),
+        (None, Some(start)) => (RecoveredList::Deleted, start.max(known_start)),
+        (None, None) => (RecoveredList::Unchanged, known_start),
     })
 }
 
@@ -305,10 +307,10 @@ impl LogHistory {
     }
 
     /// Returns the offsets that should be in the store, but are after the end of its best list.
-    fn find_missing_records(&self, stored_end: Option<Offset>) -> Option<Range<Offset>> {
+    fn find_missing_records(&self, known_start: Offset, stored_end: Option<Offset>) -> Option<Range<Offset>> {
         // The local start of a partition that may never have been tiered is simply its start.
         let remote = self.remote.filter(|remote| !remote.is_placeholder() || self.saved_start.is_tiered)?;
-        let start = self.known_start(&[]).max(stored_end.unwrap_or_default());
+        let start = known_start.max(stored_end.unwrap_or_default());
         let end = self.local_start_as_leader(remote);
         (start < end).then_some(start..end)
     }
@@ -628,7 +630,7 @@ mod tests {
             ("the topic may not be tiered", RemoteLog::UNKNOWN, untiered, 500..600, None, None),
         ] {
             let log = LogHistory { remote: Some(remote), saved_start, ..history(local.start, local.end, &[]) };
-            let missing = log.find_missing_records(stored_end.map(Offset));
+            let missing = log.find_missing_records(log.known_start(&[]), stored_end.map(Offset));
             assert_eq!(missing.map(|range| range.start.0..range.end.0), expected, "{case}");
         }
     }

@@ -56,7 +56,7 @@ fn the_latest_saved_start_counts_whichever_replica_has_it() {
 
 #[test]
 fn only_a_start_that_rests_on_the_saved_one_can_fall_to_that_of_an_adopted_list() {
-    for (start, expected) in [(50, 40), (55, 55)] {
+    for (start, expected) in [(50, 40), (45, 45), (55, 55)] {
         let mut site = Site::new();
         let orders = site.create("orders", &[]);
         site.world.recover(&[]);

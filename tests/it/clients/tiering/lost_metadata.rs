@@ -138,7 +138,7 @@ fn a_deletion_after_tiering_was_switched_off_survives_a_recovery() {
     // The keeper cannot delete the objects while the store is away.
     store.take_away();
     let off = "--config remote.storage.enable=false --config remote.log.delete.on.disable=true";
-    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {off}"), 0, "");
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {off} --yes"), 0, "");
     topic.wait_for_start(topic.tail());
     trim(&cluster, JOBS, topic.tail() + 5);
     cluster.kill(1);
