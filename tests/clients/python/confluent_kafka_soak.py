@@ -20,7 +20,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2] / "bench"))
 from harness import exit_on_signals
 from soak import levelling
-from soak.churn import Churn, create_topic
+from soak.churn import Churn, create_topic, fill_deleted_topic_lists
 from soak.clusters import NODES, RESTARTED_NODE, SOURCE_SETTINGS, SoakCluster
 from soak.records import PARTITIONS, TOPICS, Records
 from soak.run import Run
@@ -36,6 +36,11 @@ MIN_RUN_SECONDS = 75
 
 
 def set_up(run):
+    # This takes minutes, and matters only if levelling is checked.
+    if run.seconds >= levelling.MIN_SECONDS:
+        print("Filling the metadata's lists of deleted topics")
+        fill_deleted_topic_lists(run.source)
+
     rng = random.Random(run.seed)
     for name, settings in TOPICS.items():
         create_topic(run, rng, name, PARTITIONS, settings)

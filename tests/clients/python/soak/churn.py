@@ -33,6 +33,11 @@ IDLE_CONNECTIONS = 200
 # changes would take hours to fill them, which looks like a leak. Values of this size fill them in the first quarter.
 LARGE_VALUE = ",".join(f"{partition}:1" for partition in range(1_000_000, 1_003_000))
 
+# The metadata remembers the ids of 100,000 deleted topics and the names of 10,000, and neither limit has a setting.
+# Until both lists are full, every snapshot is larger than the last, and so is the memory that holds its copies.
+REMEMBERED_TOPICS = 100_000
+TOPICS_PER_REQUEST = 1000
+
 # A restart can remove a member from its group, or move its partitions.
 MEMBERSHIP_ERRORS = {
     KafkaError._ASSIGNMENT_LOST,
@@ -80,6 +85,20 @@ def create_topic(run, rng, name, partitions, settings):
             assert sent > 1, f"the only request to create the new topic {name} returned TOPIC_ALREADY_EXISTS"
 
     run.retry(f"{name} is created", create)
+
+
+def fill_deleted_topic_lists(cluster):
+    """Creates and deletes as many topics as the metadata remembers. The churn would need ten hours for that."""
+    admin = kafka_admin.AdminClient(cluster.client_settings())
+    timeouts = {"operation_timeout": TIMEOUT_SECONDS, "request_timeout": TIMEOUT_SECONDS}
+    for first in range(0, REMEMBERED_TOPICS, TOPICS_PER_REQUEST):
+        names = [f"filler-{number:07}" for number in range(first, first + TOPICS_PER_REQUEST)]
+        topics = [kafka_admin.NewTopic(name, num_partitions=1, replication_factor=1) for name in names]
+        for creation in admin.create_topics(topics, **timeouts).values():
+            creation.result()
+        for deletion in admin.delete_topics(names, **timeouts).values():
+            deletion.result()
+        cluster.check_health()
 
 
 class Churn:

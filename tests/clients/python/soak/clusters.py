@@ -25,6 +25,8 @@ COMMON_SETTINGS = [
     "log.segment.delete.delay.ms=1000",
     "log.cleaner.backoff.ms=2000",
     "log.cleaner.min.cleanable.ratio=0.1",
+    # The clean part of _schemas grows for ever, so by the ratio alone, ever more segments would wait for compaction.
+    f"log.cleaner.max.compaction.lag.ms={RETENTION_MS}",  # at least the highest min.compaction.lag.ms of a topic
     f"log.cleaner.delete.retention.ms={2 * RETENTION_MS}",  # a mirror may be behind for half of this time
     "dohle.topic.delete.grace.ms=5000",
     # Producers
@@ -51,7 +53,7 @@ COMMON_SETTINGS = [
     # Histories and caches
     "dohle.quorum.snapshot.entries=100",
     "dohle.metadata.history.retention.ms=30000",
-    f"dohle.metadata.history.retention.bytes={16 * MIB}",
+    f"dohle.metadata.history.retention.bytes={48 * MIB}",  # room for 30 s, so that segments expire by age
     "dohle.audit.retention.ms=30000",
     f"dohle.audit.retention.bytes={MIB}",
     "dohle.audit.segment.bytes=65536",
