@@ -54,8 +54,8 @@ pub fn id() -> u32 {
 
 /// Ends the process without running the exit handlers of the C library.
 ///
-/// Those handlers destroy RocksDB's global objects. A worker may still be using or closing the metadata store, and would
-/// then abort the process. Nobody waits for the workers, because a disk may hang.
+/// Those handlers destroy RocksDB's global objects. A worker may still be using or closing the metadata store, and
+/// would then abort the process. The process cannot wait for its workers, because a disk may hang.
 pub(crate) fn exit(code: u8) -> ! {
     // The command has already decided its exit code, and a closed pipe does not change it.
     let _ = io::stdout().flush();

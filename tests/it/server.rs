@@ -287,3 +287,14 @@ fn an_error_has_a_useful_hint_or_none() {
         assert!(printed.unwrap_or("").contains(hint.unwrap_or("")) && !text.contains("--help"), "{args}: {text}");
     }
 }
+
+/// They would destroy RocksDB's global objects while a worker may still use them, which aborts the process.
+#[test]
+#[cfg(target_env = "gnu")]
+fn the_process_runs_no_exit_handlers() {
+    // The dynamic linker logs its own handler, which finalises the shared libraries.
+    let output = Command::new(DOHLE).arg("--version").env("LD_DEBUG", "libs").output().unwrap();
+    let log = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && output.stdout.starts_with(b"dohle "), "{output:?}");
+    assert!(log.contains("calling init") && !log.contains("calling fini"), "{log}");
+}
