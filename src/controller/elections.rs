@@ -16,7 +16,7 @@
 
 use super::draft::{Changes, Draft};
 use super::election_rule::{self, Basis, Contest, Replica, Unclean, Verdict};
-use super::{PartitionOutcome, Rejection, RejectionCode, remote};
+use super::{PartitionOutcome, Rejection, RejectionCode, saved_starts};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
@@ -413,7 +413,7 @@ pub(super) fn report_logs(
     };
     let new = log_reports.iter().filter(|(key, report)| previous.get(key) != Some(report) && awaits_recovery(key));
     let starts: Vec<_> = new.map(|(key, report)| (*key, report.saved_start)).collect();
-    remote::recall_starts(draft, starts);
+    saved_starts::record(draft, starts);
 
     retry_leaderless(draft, node);
     Ok(())

@@ -62,6 +62,7 @@ mod mirrors;
 mod remote;
 mod remote_guards;
 mod remote_store;
+mod saved_starts;
 
 pub mod liveness;
 

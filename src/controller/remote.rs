@@ -23,7 +23,6 @@ use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionInde
 use crate::metadata::configs::{ConfigName, ConfigScope, ConfigValue, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::metadata::remote::{Ownership, RemoteLog, RemoteRecord, RemoteSegments, UploadId};
-use crate::metadata::saved_start::SavedStart;
 use crate::metadata::{Image, MetadataRecord};
 
 /// A leader's request to change the remote log of one partition.
@@ -159,29 +158,6 @@ pub(super) fn expect_lost_logs(draft: &mut Draft<'_>, topic: TopicId, first: Par
         remote_store::withdraw_acceptance(draft);
         let logs = draft.image().unknown_remote_logs(topic, first);
         record_logs(draft, topic, logs);
-    }
-}
-
-/// Records the starts that replicas have saved from lost metadata, so that the leader knows them all (T6).
-///
-/// A replica that was tiered also begins a search where the recovered metadata expects none, as when no broker has been
-/// given the store's URL again.
-pub(super) fn recall_starts(
-    draft: &mut Draft<'_>,
-    starts: impl IntoIterator<Item = ((TopicId, PartitionIndex), SavedStart)>,
-) {
-    let image = draft.image();
-    let mut changed: BTreeMap<TopicId, BTreeMap<PartitionIndex, Option<RemoteLog>>> = BTreeMap::new();
-    for ((topic, index), saved_start) in starts {
-        let pending = changed.get(&topic).and_then(|logs| logs.get(&index)).copied().flatten();
-        let current = pending.or_else(|| image.remote().live_log(topic, index));
-        let log = current.or_else(|| saved_start.is_tiered.then(|| image.placeholder(topic, index)));
-        if let Some(log) = log.filter(|log| log.is_recovered && saved_start > log.saved_start) {
-            changed.entry(topic).or_default().insert(index, Some(RemoteLog { saved_start, ..log }));
-        }
-    }
-    for (topic, logs) in changed {
-        record_logs(draft, topic, logs.into_iter().collect());
     }
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::configs::to_topic_setting;
 use super::draft::Draft;
-use super::{Rejection, RejectionCode, elections, nodes, remote, remote_guards, topics};
+use super::{Rejection, RejectionCode, elections, nodes, remote, remote_guards, saved_starts, topics};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::config::internal_topics::{InternalTopic, TRANSACTION_STATE};
 use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
@@ -73,7 +73,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     let first = PartitionIndex(existing.map_or(0, Topic::partition_count) as i32);
     let mut partitions = build_partitions(&holders, first)?;
     let saved = holders.iter().flat_map(|(_, stray)| stray.saved_starts.range(first..));
-    let saved_starts: Vec<_> = saved.map(|(index, start)| ((topic, *index), *start)).collect();
+    let starts: Vec<_> = saved.map(|(index, start)| ((topic, *index), *start)).collect();
     if !partitions.is_empty() && !request.allow_deleted_records {
         check_starts(&holders)?;
     }
@@ -104,7 +104,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     // The settings of an existing topic may be older than these logs, and the request cannot correct them.
     if first.0 > 0 || draft.image().configs().is_tiering_enabled(topic) {
         remote::expect_lost_logs(draft, topic, first);
-        remote::recall_starts(draft, saved_starts);
+        saved_starts::record(draft, starts);
     }
     super::schema_registry::configure_topic(draft);
     Ok(())

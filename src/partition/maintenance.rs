@@ -433,7 +433,7 @@ impl PartitionInner {
         if let Role::Leading(leader) = &mut self.role {
             leader.core.on_log_start(start);
 
-            // A follower cannot tell a deletion from local retention, because its metadata may be behind.
+            // A follower cannot distinguish a deletion from local retention, because its metadata may be behind.
             if is_deletion_to_save {
                 let leader_epoch = leader.core.leader_epoch();
                 self.saved_start = SavedStart { leader_epoch, offset: start, is_tiered: false };

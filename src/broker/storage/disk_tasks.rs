@@ -113,8 +113,7 @@ impl PendingCheckpoint {
     pub(crate) async fn written(mut self) {
         loop {
             let mut written = self.broker.storage().disks[self.disk].checkpoint_written.subscribe();
-            let is_written = written.wait_for(|written| *written >= self.number).await.is_ok();
-            assert!(is_written, "the broker should own the sender");
+            written.wait_for(|written| *written >= self.number).await.expect("the broker should own the sender");
 
             // A checkpoint leaves out a replica that has just moved to another disk.
             if self.broker.storage().log_dirs.disk_of(&self.partition) == self.disk {

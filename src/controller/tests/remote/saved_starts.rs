@@ -48,7 +48,7 @@ fn the_latest_saved_start_counts_whichever_replica_has_it() {
         report(&mut site, 2, &[(orders, second)]);
         assert_eq!(site.log(orders).unwrap().saved_start, expected, "{first:?} and {second:?}");
 
-        // Only the leader can tell whether the start applies to its records.
+        // Only the leader can check whether the start applies to its records.
         site.apply(&site.change(orders, RemoteAction::Confirm));
         assert_eq!(site.log(orders), Some(log));
     }

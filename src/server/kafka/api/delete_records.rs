@@ -4,7 +4,7 @@
 //! only when an entire segment is deleted. Deleting records that are already deleted is not an error.
 //!
 //! The start of a tiered partition is in the metadata, so the handler also waits for the controller, but not the store.
-//! It then waits for this broker's checkpoint, so that the deletion survives a loss of the metadata (T6).
+//! The deletion must also survive a loss of the metadata, so this broker's checkpoint has it before the response (T6).
 //!
 //! Errors:
 //! - POLICY_VIOLATION if `cleanup.policy` does not include `delete`; OFFSET_OUT_OF_RANGE beyond the high watermark.
