@@ -173,8 +173,8 @@ impl Restart {
 
     /// Commits the segment list that the recovered metadata has lost, drops one that was deleted since, or confirms it.
     async fn adopt(&self, remote: RemoteLog, leader_epoch: LeaderEpoch) -> Result<(), StepError> {
-        // The local records that were deleted go first. That needs no store, so it also holds if an operator gives the
-        // store up. The step then runs again.
+        // The saved start goes first. It needs no store, so it also holds if an operator gives the store up. The step
+        // then runs again.
         let action = match self.on_worker(|_, partition| find_missed_deletion(partition)).await {
             Some(start) => Some(RemoteAction::AdvanceStart(start)),
             None => self.decide_from_store(remote, leader_epoch).await?,
@@ -219,13 +219,13 @@ impl Restart {
         remote: RemoteLog,
         leader_epoch: LeaderEpoch,
     ) -> Result<Option<RemoteAction>, StepError> {
-        let Some((found, start)) = self.search(remote).await? else { return Ok(None) };
+        let Some(found) = self.search(remote).await? else { return Ok(None) };
         let action = match found {
             // This leader's records would follow ones of a later epoch.
-            RecoveredList::Newer(list, _) if list.leader_epoch >= leader_epoch => {
+            RecoveredList::Newer(list, ..) if list.leader_epoch >= leader_epoch => {
                 return Err(StepError::LaterEpoch(list.leader_epoch));
             }
-            RecoveredList::Newer(list, segments) => {
+            RecoveredList::Newer(list, segments, start) => {
                 let uploaded = RemoteLog { start, segments: Some(segments), ..RemoteLog::default() };
                 if self.on_worker(move |_, partition| partition.is_compacted_copy_of(uploaded)).await {
                     RemoteAction::Confirm
@@ -234,14 +234,10 @@ impl Restart {
                     RemoteAction::Commit { previous: remote.version, version, start, segments: Some(segments) }
                 }
             }
-            RecoveredList::Deleted => match remote.version {
+            RecoveredList::Deleted { start } => match remote.version {
                 Some(version) => RemoteAction::Commit { previous: Some(version), version, start, segments: None },
                 None => return Ok(None),
             },
-            // The step then runs again. A placeholder needs no start, because it is dropped in favour of the local log.
-            RecoveredList::Unchanged if start > remote.start && !remote.is_placeholder() => {
-                RemoteAction::AdvanceStart(start)
-            }
             RecoveredList::Unchanged => RemoteAction::Confirm,
         };
         Ok(Some(action))
@@ -249,7 +245,7 @@ impl Restart {
 
     /// Compares `remote` with the store. Returns `None` if the metadata has replaced it in the meantime, because a turn
     /// can take hours to come while many replicas wait for a store that does not respond.
-    async fn search(&self, remote: RemoteLog) -> Result<Option<(RecoveredList, Offset)>, StepError> {
+    async fn search(&self, remote: RemoteLog) -> Result<Option<RecoveredList>, StepError> {
         let access = self.access()?;
         let partition = Arc::clone(&self.partition);
         let mut search = Box::pin(self.read_store(async move { find_recovered_list(&access, &partition).await }));

@@ -36,26 +36,30 @@ struct LogHistory {
 
 /// The result of comparing a recovered remote log with the store.
 pub(crate) enum RecoveredList {
-    Newer(SegmentList, RemoteSegments),
+    /// The records of this list begin at the offset, which includes the deletions that the list lacks.
+    Newer(SegmentList, RemoteSegments, Offset),
     Unchanged,
-    /// The store no longer has the list that the metadata names.
-    Deleted,
+    /// The store no longer has the list that the metadata names. The records now begin at `start`.
+    Deleted {
+        start: Offset,
+    },
 }
 
-/// Returns the saved start, if it deletes records that a recovered partition's local log has. Takes the partition lock.
+/// Returns the saved start, if it deletes records that a recovered partition would serve. Takes the partition lock.
 pub(crate) fn find_missed_deletion(partition: &Partition) -> Option<Offset> {
     let history = LogHistory::of(partition);
     let remote = history.remote.filter(|remote| remote.is_recovered)?;
-    let start = history.known_start(&[]);
-    (start > history.start.max(remote.start)).then_some(start)
+
+    // A placeholder is dropped in favour of the local log, unless the store has a list.
+    let current_start = if remote.is_placeholder() { history.start } else { remote.start };
+    Some(history.known_start(&[])).filter(|start| *start > current_start)
 }
 
-/// Compares a recovered remote log with the store. Returns the result, and the offset at which the records then begin.
-/// Fails and locks like [`find_adoptable_list`].
+/// Compares a recovered remote log with the store. Fails and locks like [`find_adoptable_list`].
 pub(crate) async fn find_recovered_list(
     access: &RemoteAccess,
     partition: &Arc<Partition>,
-) -> Result<(RecoveredList, Offset), RemoteError> {
+) -> Result<RecoveredList, RemoteError> {
     let bucket = access.bucket()?;
     let (objects, takeovers, history) = survey(access, &bucket, partition).await?;
     let listed_end = history.find_listed_end(&objects);
@@ -77,10 +81,10 @@ pub(crate) async fn find_recovered_list(
     Ok(match (newer, history.start_without_list().filter(|_| listed_end.is_none())) {
         (Some((list, segments)), _) => {
             let start = list.start.max(known_start);
-            (RecoveredList::Newer(list, segments), start)
+            RecoveredList::Newer(list, segments, start)
         }
-        (None, Some(start)) => (RecoveredList::Deleted, start.max(known_start)),
-        (None, None) => (RecoveredList::Unchanged, known_start),
+        (None, Some(start)) => RecoveredList::Deleted { start },
+        (None, None) => RecoveredList::Unchanged,
     })
 }
 
