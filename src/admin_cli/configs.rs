@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::target::{AdminClient, Target, render};
-use super::tiering_off::{describe_loss, switches_tiering_off};
+use super::tiering_off::describe_loss;
 use crate::base::World;
 use crate::cli_core::arguments::parse_key_value;
 use crate::cli_core::console::{Console, Output, TextTable, printable};
@@ -395,11 +395,10 @@ pub(super) async fn alter(
     };
     let mut client = ConfigsClient::new(admin.channel());
     if let Some(topic) = &owner.topic
-        && switches_tiering_off(&before, &set, &request.unset)
+        && let Some(warning) = Box::pin(describe_loss(admin, topic, &before, &request)).await
     {
         // A change that the cluster refuses gets no prompt.
         Box::pin(admin.call(client.alter(AlterConfigRequest { validate_only: true, ..request.clone() }))).await?;
-        let warning = Box::pin(describe_loss(admin, topic)).await;
         if !dry_run && !yes {
             console.confirm_always(&warning, false)?;
         } else if output == Output::Table {

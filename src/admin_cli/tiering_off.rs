@@ -6,20 +6,39 @@ use super::target::AdminClient;
 use super::usage::Sample;
 use crate::base::counts::count_of;
 use crate::cli_core::console::printable;
-use crate::grpc::admin::{ConfigEntry, LogStats, TopicLogs};
-use crate::metadata::configs::{REMOTE_STORAGE_ENABLE, is_true};
+use crate::grpc::admin::{AlterConfigRequest, ConfigEntry, LogStats, TopicLogs};
+use crate::metadata::configs::{DELETE_ON_DISABLE, REMOTE_STORAGE_ENABLE, is_true};
+
+/// Returns a warning if the change may give up remote records. Queries the topic's leaders for their number.
+pub(super) async fn describe_loss(
+    admin: &AdminClient,
+    topic: &str,
+    before: &[ConfigEntry],
+    request: &AlterConfigRequest,
+) -> Option<String> {
+    if switches_tiering_off(before, &request.set, &request.unset) {
+        return Some(format_loss(topic, Sample::take_topic(admin, topic).await.as_ref().and_then(count_remote_only)));
+    }
+
+    // After a recovery, a topic can have remote records although its settings say that it is not tiered.
+    request.set.get(DELETE_ON_DISABLE).filter(|value| is_true(value))?;
+    let logs = Sample::take_topic(admin, topic).await;
+    let has_all_leaders = logs.is_some_and(|topic| topic.logs.len() == topic.partition_count as usize);
+    (!has_all_leaders).then(|| {
+        format!(
+            "topic {} has unavailable partitions; if they wait for the remote store after a recovery, this gives up \
+             the records that only the store has",
+            printable(topic)
+        )
+    })
+}
 
 /// A topic counts as tiered if `before` lacks its setting, because a failed lookup must not skip the confirmation.
-pub(super) fn switches_tiering_off(before: &[ConfigEntry], set: &BTreeMap<String, String>, unset: &[String]) -> bool {
+fn switches_tiering_off(before: &[ConfigEntry], set: &BTreeMap<String, String>, unset: &[String]) -> bool {
     let old = before.iter().find(|entry| entry.name == REMOTE_STORAGE_ENABLE);
     let was_on = old.and_then(|entry| entry.value.as_deref()).is_none_or(is_true);
     let is_set_off = set.get(REMOTE_STORAGE_ENABLE).is_some_and(|value| !is_true(value));
     was_on && (is_set_off || unset.iter().any(|key| key == REMOTE_STORAGE_ENABLE))
-}
-
-/// Queries the topic's leaders, and returns a warning about what it would lose.
-pub(super) async fn describe_loss(admin: &AdminClient, topic: &str) -> String {
-    format_loss(topic, Sample::take_topic(admin, topic).await.as_ref().and_then(count_remote_only))
 }
 
 /// Counts the offsets that only the store has. Returns `None` unless every leader has reported them.

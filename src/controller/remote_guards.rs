@@ -7,12 +7,13 @@
 use super::draft::{ConfigValues, Draft};
 use super::{Rejection, RejectionCode};
 use crate::base::ids::TopicId;
-use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE, is_true};
+use crate::metadata::configs::{
+    CLEANUP_POLICY, ConfigScope, DELETE_ON_DISABLE, REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE, is_true,
+};
 use crate::metadata::remote::{RemoteLog, RemoteRecord};
 use crate::metadata::{Image, MetadataRecord};
 
 const DEFAULT_CLEANUP_POLICY: &str = "log.cleanup.policy";
-const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
 
 /// The settings that must fit together in a tiered topic, each with the name of its cluster-wide default.
 const INHERITED_KEYS: [(&str, &str); 5] = [

@@ -38,6 +38,9 @@ pub(crate) const UNLIMITED_RETENTION: [(&str, &str); 3] =
 /// The topic setting that switches tiered storage on. It has no cluster-wide default.
 pub(crate) const REMOTE_STORAGE_ENABLE: &str = "remote.storage.enable";
 
+/// The topic setting that allows tiering to be switched off, which gives up the remote records.
+pub(crate) const DELETE_ON_DISABLE: &str = "remote.log.delete.on.disable";
+
 /// The topic setting that stops the uploads of a tiered topic, and keeps its remote records readable.
 pub(crate) const REMOTE_COPY_DISABLE: &str = "remote.log.copy.disable";
 

@@ -30,8 +30,8 @@ pub(super) async fn describe(node: &JoinedNode) -> NodeReport {
         report.groups = Some(lag.report.clone());
         report.stuck_move_targets = lag.moves.stuck_nodes().map(|target| target.0).collect();
         report.hanging_transactions = lag.hanging.list().cloned().collect();
-        if let Some(remote) = &mut report.remote {
-            add_delays(remote, &lag.tiering);
+        if report.remote.is_some() || !lag.tiering.waiting_leaders.is_empty() {
+            add_delays(report.remote.get_or_insert_default(), &lag.tiering);
         }
         for disk in &mut report.disks {
             disk.replica_bytes = lag.disk_use.replica_bytes(Path::new(&disk.path));

@@ -43,7 +43,8 @@ struct Delay {
 impl TieringDelays {
     /// Visits every replica, so call it on a worker.
     pub(super) fn find(broker: &Broker, previous: Option<&Self>) -> Self {
-        if broker.remote().is_none() {
+        // A broker without a store uploads nothing, but after a recovery its replicas can wait for one.
+        if broker.remote().is_none() && broker.store_waits().is_empty() {
             return Self::default();
         }
         let now = broker.world().clock.now();

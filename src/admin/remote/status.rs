@@ -73,7 +73,7 @@ fn describe(state: &ClusterState, logs: &[TopicLogs]) -> RemoteStatus {
 
 fn describe_broker(node: NodeId, has_store: bool, report: Option<&RemoteReport>) -> RemoteBroker {
     let broker = RemoteBroker { node: node.0, has_store, ..RemoteBroker::default() };
-    let Some(report) = report else { return broker };
+    let Some(report) = report.filter(|_| has_store) else { return broker };
     let is_past_error = report.check_error.is_none() && report.request_error.is_some();
     RemoteBroker {
         url: Some(report.url.clone()),

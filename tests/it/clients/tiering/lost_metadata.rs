@@ -15,6 +15,14 @@ use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at, wait_for_output};
 use crate::process::poll_until;
 
+const SWITCH_OFF: &str = "--config remote.storage.enable=false --config remote.log.delete.on.disable=true --yes";
+
+#[track_caller]
+fn wait_for_waiting_leader(cluster: &Cluster) {
+    let has_finding = |(_, text): &(Option<i32>, String)| text.contains("[remote_leader_waiting]");
+    poll_until("a leader waits for the store", || dohle(cluster, 1, "status"), has_finding);
+}
+
 /// Creates the topic without tiering, and returns the path of a backup that has it.
 fn back_up_plain_topic(cluster: &Cluster) -> String {
     create_topic(&cluster.client(), JOBS, (1, 1), &SEGMENT_SETTINGS);
@@ -86,7 +94,7 @@ fn a_recovery_that_lacks_the_url_of_the_store_hides_no_remote_record() {
     cluster.stop(1);
     cluster.configure(1, &[]);
     restore_and_restart(&mut cluster, &backup);
-    cluster.wait_for_event(1, "remote.restart_delayed");
+    wait_for_waiting_leader(&cluster);
     assert!(topic.try_fetch(topic.tail()).is_err());
 
     cluster.stop(1);
@@ -137,8 +145,7 @@ fn a_deletion_after_tiering_was_switched_off_survives_a_recovery() {
 
     // The keeper cannot delete the objects while the store is away.
     store.take_away();
-    let off = "--config remote.storage.enable=false --config remote.log.delete.on.disable=true";
-    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {off} --yes"), 0, "");
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
     topic.wait_for_start(topic.tail());
     trim(&cluster, JOBS, topic.tail() + 5);
     cluster.kill(1);
@@ -217,8 +224,31 @@ fn an_operator_can_end_the_wait_of_a_recovered_topic_for_a_store_that_is_away() 
     assert!(topic.try_fetch(0).is_err());
 
     let give_up = format!("topic alter {JOBS} --config remote.log.delete.on.disable=true");
-    wait_for_output(&cluster, 1, &give_up, 0, "");
+    let (code, output) = dohle(&cluster, 1, &give_up);
+    assert!(code == Some(5) && output.contains("gives up the records that only the store has"), "{output}");
+    wait_for_output(&cluster, 1, &format!("{give_up} --yes"), 0, "");
     topic.wait_for_start(0);
+}
+
+#[test]
+fn going_on_without_the_store_keeps_a_deletion_for_the_next_recovery() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+    trim(&cluster, JOBS, 5);
+    cluster.stop(1);
+
+    store.take_away();
+    restore_and_restart(&mut cluster, &backup);
+    wait_for_waiting_leader(&cluster);
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
+    topic.wait_for_start(topic.tail());
+    cluster.stop(1);
+
+    store.bring_back();
+    restore_and_restart(&mut cluster, &backup);
+    topic.wait_for_start(5);
 }
 
 #[test]
