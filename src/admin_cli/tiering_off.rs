@@ -21,7 +21,11 @@ pub(super) async fn describe_loss(
     }
 
     // After a recovery, a topic can have remote records although its settings say that it is not tiered.
-    request.set.get(DELETE_ON_DISABLE).filter(|value| is_true(value))?;
+    let is_set = |key: &str| request.set.get(key).is_some_and(|value| is_true(value));
+    let was_set = before.iter().any(|it| it.name == DELETE_ON_DISABLE && it.value.as_deref().is_some_and(is_true));
+    if !is_set(DELETE_ON_DISABLE) || was_set || is_set(REMOTE_STORAGE_ENABLE) {
+        return None;
+    }
     let logs = Sample::take_topic(admin, topic).await;
     let has_all_leaders = logs.is_some_and(|topic| topic.logs.len() == topic.partition_count as usize);
     (!has_all_leaders).then(|| {

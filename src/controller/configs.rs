@@ -71,7 +71,8 @@ impl AlterConfigs {
 pub(super) fn alter(draft: &mut Draft<'_>, request: &AlterConfigs) -> Vec<AlteredConfig> {
     let mut results = Vec::with_capacity(request.resources.len());
     for resource in &request.resources {
-        results.push(AlteredConfig { target: resource.target.clone(), outcome: alter_one(draft, resource) });
+        let outcome = draft.attempt(|draft| alter_one(draft, resource));
+        results.push(AlteredConfig { target: resource.target.clone(), outcome });
     }
     results
 }
@@ -98,7 +99,7 @@ fn alter_one(draft: &mut Draft<'_>, resource: &ConfigAlteration) -> Result<(), R
         && remote_guards::gives_up_records(draft.image(), topic)
         && !remote_guards::gives_up_records(&before, topic)
     {
-        remote_guards::end_searches(draft, topic);
+        remote_guards::end_searches(draft, topic)?;
     }
     Ok(())
 }

@@ -400,19 +400,18 @@ pub(super) fn report_logs(
     epoch: BrokerEpoch,
     log_reports: &Arc<LogReports>,
 ) -> Result<(), Rejection> {
-    let previous = Arc::clone(&draft.node(node, epoch)?.log_reports);
-    if previous == *log_reports {
+    if draft.node(node, epoch)?.log_reports == *log_reports {
         return Ok(());
     }
     draft.record(MetadataRecord::NodeLogReports { node, log_reports: Arc::clone(log_reports) });
 
-    // A repeated report does not count, because an operator may have ended the search that it has begun.
+    // A late report does not count, because the leader may have finished its search.
     let image = draft.image();
     let awaits_recovery = |(topic, index): &(TopicId, PartitionIndex)| {
         image.topics().get(*topic).and_then(|it| it.partition(*index)).is_some_and(|it| it.state.awaits_recovery)
     };
-    let new = log_reports.iter().filter(|(key, report)| previous.get(key) != Some(report) && awaits_recovery(key));
-    let starts: Vec<_> = new.map(|(key, report)| (*key, report.saved_start)).collect();
+    let awaited = log_reports.iter().filter(|(key, _)| awaits_recovery(key));
+    let starts: Vec<_> = awaited.map(|(key, report)| (*key, report.saved_start)).collect();
     saved_starts::record(draft, starts);
 
     retry_leaderless(draft, node);

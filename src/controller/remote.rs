@@ -23,6 +23,7 @@ use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionInde
 use crate::metadata::configs::{ConfigName, ConfigScope, ConfigValue, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::metadata::remote::{Ownership, RemoteLog, RemoteRecord, RemoteSegments, UploadId};
+use crate::metadata::saved_start::SavedStart;
 use crate::metadata::{Image, MetadataRecord};
 
 /// A leader's request to change the remote log of one partition.
@@ -134,7 +135,11 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
         RemoteAction::AdvanceStart(start) => {
             // Only a replica that is about to lead looks for a newer list, and this one leads already.
             let is_recovered = old.is_recovered && is_live;
-            Some(RemoteLog { start: start.max(old.start), is_removed: false, is_recovered, ..old })
+            let start = start.max(old.start);
+
+            // The leader may have applied only a part of the saved start. The new start still rests on that.
+            let saved_start = SavedStart { offset: old.saved_start.offset.min(start), ..old.saved_start };
+            Some(RemoteLog { start, is_removed: false, is_recovered, saved_start, ..old })
         }
         RemoteAction::Confirm => current.and_then(remote_guards::confirm),
         RemoteAction::Remove { previous, version } => {

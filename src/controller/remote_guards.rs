@@ -97,12 +97,29 @@ pub(super) fn confirm(log: RemoteLog) -> Option<RemoteLog> {
 }
 
 /// Lets the leaders of a topic go on without the store, because an operator has given up its remote records.
-pub(super) fn end_searches(draft: &mut Draft<'_>, topic: TopicId) {
-    let searching = draft.image().remote().logs_of(topic).filter(|(_, log)| log.is_recovered && !log.is_removed);
+///
+/// Fails while a partition that must search has had no leader, because only a leader can apply the saved start (T6).
+pub(super) fn end_searches(draft: &mut Draft<'_>, topic: TopicId) -> Result<(), Rejection> {
+    let image = draft.image();
+    let searching = image.remote().logs_of(topic).filter(|(_, log)| log.is_recovered && !log.is_removed);
     let logs: Vec<_> = searching.map(|(index, log)| (index, confirm(log))).collect();
+
+    // A partition whose brokers have all been removed gets no leader, and must not hold up the others.
+    let awaits_leader = |index| {
+        let Some(partition) = image.topics().get(topic).and_then(|it| it.partition(index)) else { return false };
+        partition.state.awaits_recovery && partition.replicas.iter().any(|node| image.nodes().get(*node).is_some())
+    };
+    if let Some((index, _)) = logs.iter().find(|(index, _)| awaits_leader(*index)) {
+        return Err(RejectionCode::PolicyViolation.because(format!(
+            "partition {index} has had no leader since the recovery, so deleted records could return if the remote \
+             records were given up now: start its brokers, or request an unclean election, and try again"
+        )));
+    }
+
     if !logs.is_empty() {
         draft.record(MetadataRecord::Remote(RemoteRecord::LogsChanged { topic, logs }));
     }
+    Ok(())
 }
 
 fn check_enabling(image: &Image, topic: TopicId, name: &str, policy: Option<&str>) -> Result<(), Rejection> {

@@ -20,7 +20,7 @@ use super::steps::{Change, Plan, Registration, Step};
 use crate::config::CLUSTER_SETTING_KEYS;
 use crate::grpc::admin::CreateTopicRequest;
 use crate::metadata::acls::{WILDCARD, WILDCARD_PRINCIPAL};
-use crate::metadata::configs::{REMOTE_STORAGE_ENABLE, is_true};
+use crate::metadata::configs::{DELETE_ON_DISABLE, REMOTE_STORAGE_ENABLE, is_true};
 use crate::metadata::quotas::QuotaEntity;
 use crate::metadata::security::ADMIN_USER;
 use crate::security::Principal;
@@ -108,9 +108,10 @@ impl Planner<'_> {
             let topic_first = Retention::resolve(&change.result, &state.settings, &state.startup);
             let cluster_first = Retention::resolve(current, &cluster.result, &state.startup);
             let mut losses = start.list_losses(end);
-            let is_tiered = |settings: &Settings| settings.get(REMOTE_STORAGE_ENABLE).is_some_and(|it| is_true(it));
             if is_tiered(current) && !is_tiered(&change.result) {
                 losses.push("the records that are only in the remote store will be deleted".to_owned());
+            } else if gives_up_remote_records(&change.result) && !gives_up_remote_records(current) {
+                losses.push("any remote records that a recovery has yet to find will be given up".to_owned());
             }
 
             let Some(mut step) = change.into_step(Some(name)) else {
@@ -457,4 +458,12 @@ fn alter_quota(entity: &QuotaEntity, declared: &Limits, current: &Limits, prune:
 
 fn applies_to_caller(rule: &Rule, state: &State) -> bool {
     rule.principal == state.caller || rule.principal == WILDCARD_PRINCIPAL
+}
+
+fn is_tiered(settings: &Settings) -> bool {
+    settings.get(REMOTE_STORAGE_ENABLE).is_some_and(|value| is_true(value))
+}
+
+fn gives_up_remote_records(settings: &Settings) -> bool {
+    !is_tiered(settings) && settings.get(DELETE_ON_DISABLE).is_some_and(|value| is_true(value))
 }

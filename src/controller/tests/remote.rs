@@ -638,22 +638,6 @@ fn remote_records_that_a_leader_has_found_switch_tiering_on_and_do_not_expire() 
 }
 
 #[test]
-fn only_a_new_order_to_give_up_remote_records_ends_the_search_for_them() {
-    let mut site = Site::new();
-    let plain = site.create("plain", &[]);
-    let earlier = site.create("earlier", &DISABLE);
-    let orders = site.create_uploaded("orders");
-    let log = site.log(orders);
-    site.world.recover(&[]);
-
-    assert_eq!(site.set_topic("earlier", &[("retention.ms", "5")]), Ok(()));
-    assert_eq!(site.log(earlier), Some(RemoteLog::UNKNOWN));
-    assert_eq!(site.set_topic("plain", &DISABLE), Ok(()));
-    assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
-    assert_eq!((site.log(plain), site.log(orders)), (None, log));
-}
-
-#[test]
 fn added_partitions_have_no_remote_log() {
     let mut site = Site::new();
     let orders = site.create_uploaded("orders");

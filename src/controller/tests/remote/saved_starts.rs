@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{DISABLE, FIRST, Site, segments};
 use crate::base::ids::{LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionIndex, TopicId};
 use crate::controller::tests::world::World;
-use crate::controller::{AdoptStrays, Command, RemoteAction};
+use crate::controller::{AdoptStrays, Command, RejectionCode, RemoteAction};
 use crate::metadata::nodes::{LogReport, StrayTopic};
 use crate::metadata::remote::RemoteLog;
 use crate::metadata::saved_start::SavedStart;
@@ -17,16 +17,16 @@ fn tiered(leader_epoch: i32, offset: i64) -> SavedStart {
     SavedStart { leader_epoch: LeaderEpoch(leader_epoch), offset: Offset(offset), is_tiered: true }
 }
 
-/// Reports the first partition of each topic.
+/// Reports both partitions of each topic.
 fn report(site: &mut Site, node: i32, starts: &[(TopicId, SavedStart)]) {
-    let build = |(topic, saved_start): &(TopicId, SavedStart)| {
-        let leader_epoch = site.state(*topic).leader_epoch;
-        let report = LogReport { leader_epoch, state: LogState::Intact, end: Some(END), saved_start: *saved_start };
-        ((*topic, FIRST), report)
-    };
-    let log_reports = Arc::new(starts.iter().map(build).collect());
+    let mut log_reports = BTreeMap::new();
+    for (topic, saved_start) in starts.iter().copied() {
+        let leader_epoch = site.state(topic).leader_epoch;
+        let report = LogReport { leader_epoch, state: LogState::Intact, end: Some(END), saved_start };
+        log_reports.extend([FIRST, PartitionIndex(1)].map(|index| ((topic, index), report)));
+    }
     let node = NodeId(node);
-    site.apply(&Command::ReportLogs { node, epoch: site.world.epoch(node), log_reports });
+    site.apply(&Command::ReportLogs { node, epoch: site.world.epoch(node), log_reports: Arc::new(log_reports) });
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn the_latest_saved_start_counts_whichever_replica_has_it() {
 
 #[test]
 fn only_a_start_that_rests_on_the_saved_one_can_fall_to_that_of_an_adopted_list() {
-    for (start, expected) in [(50, 40), (45, 45), (55, 55)] {
+    for (start, expected) in [(50, 40), (45, 40), (55, 55)] {
         let mut site = Site::new();
         let orders = site.create("orders", &[]);
         site.world.recover(&[]);
@@ -74,22 +74,47 @@ fn only_a_start_that_rests_on_the_saved_one_can_fall_to_that_of_an_adopted_list(
 }
 
 #[test]
-fn a_replica_that_was_tiered_begins_a_search_that_only_an_operator_can_end() {
+fn a_replica_that_was_tiered_begins_a_search_even_if_no_broker_has_a_store() {
     let mut site = Site { world: World::with_nodes(2) };
     let orders = site.create("orders", &[]);
     let plain = site.create("plain", &[]);
     site.world.recover(&[]);
-    for node in [1, 2] {
-        site.start_with(node, |registration| registration.has_remote_store = false);
-    }
+    site.start_with(1, |registration| registration.has_remote_store = false);
 
     let saved_start = tiered(0, 10);
-    report(&mut site, 1, &[(orders, saved_start)]);
-    assert_eq!(site.log(orders), Some(RemoteLog { saved_start, ..RemoteLog::UNKNOWN }));
-
-    assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
     report(&mut site, 1, &[(orders, saved_start), (plain, SavedStart { is_tiered: false, ..saved_start })]);
-    assert_eq!((site.log(orders), site.log(plain)), (None, None));
+    assert_eq!((site.log(orders), site.log(plain)), (Some(RemoteLog { saved_start, ..RemoteLog::UNKNOWN }), None));
+}
+
+#[test]
+fn only_a_new_order_to_give_up_remote_records_ends_the_search_and_only_after_the_election() {
+    let mut site = Site::new();
+    let plain = site.create("plain", &[]);
+    let earlier = site.create("earlier", &DISABLE);
+    let orders = site.create_uploaded("orders");
+    let log = site.log(orders);
+    site.world.recover(&[]);
+    assert_eq!(site.set_topic("orders", &DISABLE), Err(RejectionCode::PolicyViolation));
+    assert!(site.world.image.configs().is_tiering_enabled(orders));
+
+    for node in [1, 2] {
+        site.start(node);
+        report(&mut site, node, &[plain, earlier, orders].map(|topic| (topic, SavedStart::NONE)));
+    }
+    assert_eq!(site.set_topic("earlier", &[("retention.ms", "5")]), Ok(()));
+    assert_eq!(site.log(earlier), Some(RemoteLog::UNKNOWN));
+    assert_eq!(site.set_topic("plain", &DISABLE), Ok(()));
+    assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
+    assert_eq!((site.log(plain), site.log(orders)), (None, log));
+}
+
+#[test]
+fn a_partition_without_brokers_does_not_prevent_giving_up_remote_records() {
+    let mut site = Site::new();
+    let orders = site.create_uploaded("orders");
+    site.world.recover(&[NodeId(1), NodeId(2)]);
+    assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
+    assert!(site.log(orders).is_some_and(|log| !log.is_recovered));
 }
 
 #[test]
