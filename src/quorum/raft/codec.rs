@@ -57,7 +57,8 @@ pub(crate) fn decode_entry(entry: proto::Entry) -> io::Result<EntryOf<Types>> {
     use proto::entry::Payload;
     let payload = match entry.payload.ok_or_else(|| missing_field("payload"))? {
         Payload::Blank(_) => EntryPayload::Blank,
-        Payload::Batch(records) => EntryPayload::Normal(EncodedRecords(records)),
+        // The log caches the entry and counts only its length. A slice would keep the message's whole buffer of 8 KiB.
+        Payload::Batch(records) => EntryPayload::Normal(EncodedRecords(Bytes::copy_from_slice(&records))),
         Payload::Membership(membership) => EntryPayload::Membership(decode_membership(membership)?),
     };
     Ok(EntryOf::<Types> { log_id: decode_log_id(entry.log_id.ok_or_else(|| missing_field("log id"))?), payload })
@@ -289,4 +290,19 @@ pub(crate) fn decode_transfer_reply(
             actual: partial.matching.map(decode_log_id),
         }),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_decoded_entry_does_not_keep_the_buffer_of_its_message() {
+        let buffer = Bytes::from(vec![7; 8192]);
+        let payload = Some(proto::entry::Payload::Batch(buffer.slice(..100)));
+        let entry = decode_entry(proto::Entry { log_id: Some(proto::LogId::default()), payload }).unwrap();
+
+        assert!(buffer.is_unique());
+        assert!(matches!(entry.payload, EntryPayload::Normal(records) if records.0 == buffer[..100]));
+    }
 }
