@@ -7,7 +7,7 @@ use super::usage::Sample;
 use crate::base::counts::count_of;
 use crate::cli_core::console::printable;
 use crate::grpc::admin::{AlterConfigRequest, ConfigEntry, LogStats, TopicLogs};
-use crate::metadata::configs::{DELETE_ON_DISABLE, REMOTE_STORAGE_ENABLE, is_true};
+use crate::metadata::configs::{REMOTE_STORAGE_ENABLE, gives_up_remote_records, is_true};
 
 /// Returns a warning if the change may give up remote records. Queries the topic's leaders for their number.
 pub(super) async fn describe_loss(
@@ -21,9 +21,10 @@ pub(super) async fn describe_loss(
     }
 
     // After a recovery, a topic can have remote records although its settings say that it is not tiered.
-    let is_set = |key: &str| request.set.get(key).is_some_and(|value| is_true(value));
-    let was_set = before.iter().any(|it| it.name == DELETE_ON_DISABLE && it.value.as_deref().is_some_and(is_true));
-    if !is_set(DELETE_ON_DISABLE) || was_set || is_set(REMOTE_STORAGE_ENABLE) {
+    let old = |key: &str| before.iter().find(|entry| entry.name == key)?.value.as_deref();
+    let kept = |key: &str| old(key).filter(|_| !request.unset.iter().any(|unset| unset == key));
+    let new = |key: &str| request.set.get(key).map(String::as_str).or_else(|| kept(key));
+    if !gives_up_remote_records(new) || gives_up_remote_records(old) {
         return None;
     }
     let logs = Sample::take_topic(admin, topic).await;

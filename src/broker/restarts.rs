@@ -177,6 +177,7 @@ impl Restart {
         // then runs again.
         let action = match self.on_worker(|_, partition| find_missed_deletion(partition)).await {
             Some(start) => Some(RemoteAction::AdvanceStart(start)),
+            None if remote.skips_store() => Some(RemoteAction::Confirm),
             None => self.decide_from_store(remote, leader_epoch).await?,
         };
         let Some(action) = action else { return Ok(()) };

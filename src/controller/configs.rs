@@ -4,14 +4,14 @@
 
 use super::draft::{Changes, ConfigValues, Draft};
 use super::elections::update_topic;
-use super::{Rejection, RejectionCode, mirror_guards, remote_guards, schema_registry};
+use super::{Rejection, RejectionCode, mirror_guards, remote_guards, remote_recovery, schema_registry};
 use crate::base::ids::{NodeId, TopicId};
 use crate::base::quote::excerpt;
 use crate::config::listener::Protocol;
 use crate::metadata::MetadataRecord;
 use crate::metadata::configs::{
     ConfigName, ConfigScope, ConfigValue, Configs, ELECTION_KEYS, METADATA_MAX_BYTES, MIN_INSYNC_REPLICAS,
-    TENANT_MAX_PARTITIONS, TOPIC_DELETE_GRACE, TRANSACTION_MIN_VERSION, is_delegation_key,
+    TENANT_MAX_PARTITIONS, TOPIC_DELETE_GRACE, TRANSACTION_MIN_VERSION, gives_up_remote_records, is_delegation_key,
 };
 use crate::metadata::limits::{MAX_CONFIG_NAME_BYTES, MAX_STRING_BYTES};
 use crate::metadata::security::SecurityStage;
@@ -93,13 +93,14 @@ fn alter_one(draft: &mut Draft<'_>, resource: &ConfigAlteration) -> Result<(), R
         }
     }
 
-    let before = draft.image().clone();
+    let gives_up = |draft: &Draft<'_>| gives_up_remote_records(|key| draft.image().configs().value(&scope, key));
+    let had_given_up = gives_up(draft);
     record_values(draft, &scope, values);
     if let ConfigScope::Topic(topic) = scope
-        && remote_guards::gives_up_records(draft.image(), topic)
-        && !remote_guards::gives_up_records(&before, topic)
+        && gives_up(draft)
+        && !had_given_up
     {
-        remote_guards::end_searches(draft, topic)?;
+        remote_recovery::skip_store(draft, topic);
     }
     Ok(())
 }

@@ -12,6 +12,7 @@ use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Node;
 use crate::metadata::partitions::Partition;
 use crate::metadata::record::{FeatureLevel, PartitionChange};
+use crate::metadata::remote::{RemoteLog, RemoteRecord};
 use crate::metadata::{Image, MetadataRecord};
 use std::collections::BTreeMap;
 
@@ -37,6 +38,18 @@ impl<'a> Draft<'a> {
     pub fn record(&mut self, record: MetadataRecord) {
         self.image.apply(self.env.index, &record);
         self.records.push(record);
+    }
+
+    /// Adds one metadata record for a topic's changed remote logs, unless there are none. `None` drops a log.
+    pub fn record_remote_logs(
+        &mut self,
+        topic: TopicId,
+        logs: impl IntoIterator<Item = (PartitionIndex, Option<RemoteLog>)>,
+    ) {
+        let logs: Vec<_> = logs.into_iter().collect();
+        if !logs.is_empty() {
+            self.record(MetadataRecord::Remote(RemoteRecord::LogsChanged { topic, logs }));
+        }
     }
 
     /// Adds metadata records for the partition changes: per topic, at most one for state and one for replica lists.

@@ -16,7 +16,7 @@
 
 use super::draft::{Changes, Draft};
 use super::election_rule::{self, Basis, Contest, Replica, Unclean, Verdict};
-use super::{PartitionOutcome, Rejection, RejectionCode, saved_starts};
+use super::{PartitionOutcome, Rejection, RejectionCode, remote_recovery};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
@@ -412,7 +412,7 @@ pub(super) fn report_logs(
     };
     let awaited = log_reports.iter().filter(|(key, _)| awaits_recovery(key));
     let starts: Vec<_> = awaited.map(|(key, report)| (*key, report.saved_start)).collect();
-    saved_starts::record(draft, starts);
+    remote_recovery::record_saved_starts(draft, starts);
 
     retry_leaderless(draft, node);
     Ok(())

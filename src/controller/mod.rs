@@ -61,8 +61,8 @@ mod mirrors;
 
 mod remote;
 mod remote_guards;
+mod remote_recovery;
 mod remote_store;
-mod saved_starts;
 
 pub mod liveness;
 

@@ -7,18 +7,19 @@
 //!                                         Commit, AdvanceStart
 //! ```
 //!
-//! A log becomes live only while its topic has `remote.storage.enable=true`, and is removed only while it does not. Its
+//! A log becomes live only while its topic has `remote.storage.enable=true`, and `Remove` needs the opposite. Its
 //! version only rises, even across a removal, so a late or repeated change never matches again. A deleted topic has no
 //! leaders, so its logs stay as they are until it is restored or purged.
 //!
 //! Lost metadata may have tiered any topic. So after a recovery, a partition without a live log gets a placeholder
 //! whatever its settings are. If its leader finds records in the store, tiering is switched on. A new setting that
-//! gives up the remote records ends that search. A recovered one does not, because it may be out of date.
+//! gives up the remote records lets the leader skip that search. A recovered one does not, as it may be out of date.
+//! `Confirm` drops a placeholder, or turns it into a removed log if the store may have records of its partition.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::draft::Draft;
-use super::{NewTopic, Rejection, RejectionCode, deleted_topics, remote_guards, remote_store, topics};
+use super::{NewTopic, Rejection, RejectionCode, deleted_topics, remote_store, topics};
 use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
 use crate::metadata::configs::{ConfigName, ConfigScope, ConfigValue, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
@@ -43,7 +44,7 @@ pub enum RemoteAction {
     Commit { previous: Option<UploadId>, version: UploadId, start: Offset, segments: Option<RemoteSegments> },
     /// Raises the start. Creates the remote log if there is none, or revives a removed one without its segments.
     AdvanceStart(Offset),
-    /// Reports that the store has no newer segment list than a recovered log.
+    /// Reports that a recovered log has the saved start, and that there is no newer segment list to adopt.
     Confirm,
     /// Gives up the remote records of a topic that no longer has `remote.storage.enable=true`.
     Remove { previous: Option<UploadId>, version: UploadId },
@@ -66,7 +67,7 @@ pub(super) fn change_logs(draft: &mut Draft<'_>, node: NodeId, changes: &[Remote
         if next != current {
             changed.entry(change.topic).or_default().insert(change.index, next);
             let is_commit = matches!(change.action, RemoteAction::Commit { segments: Some(_), .. });
-            let adopts_list = is_commit && current.is_some_and(|log| log.is_recovered);
+            let adopts_list = is_commit && current.is_some_and(|log| log.is_recovered());
             if adopts_list && !conditions.is_enabled {
                 found_tiered.insert(change.topic);
             }
@@ -76,7 +77,7 @@ pub(super) fn change_logs(draft: &mut Draft<'_>, node: NodeId, changes: &[Remote
         resume_tiering(draft, topic);
     }
     for (topic, logs) in changed {
-        record_logs(draft, topic, logs.into_iter().collect());
+        draft.record_remote_logs(topic, logs);
     }
 }
 
@@ -126,35 +127,42 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
 
             // Another cluster may delete what this one has uploaded to a foreign directory. But lost metadata makes the
             // directory look foreign too, and a recovered log must adopt its newest list before it has a leader.
-            let may_commit = conditions.ownership.is_some_and(|it| it != Ownership::Foreign || old.is_recovered);
+            let may_commit = conditions.ownership.is_some_and(|it| it != Ownership::Foreign || old.is_recovered());
             let is_next = follows(previous, version) && new.end() >= old.end();
-            let drops_list = is_live && old.is_recovered && segments.is_none() && new.version == old.version;
-            let is_accepted = may_commit && new.is_valid() && (is_next || drops_list);
+            let drops_list = is_live && old.is_recovered() && segments.is_none() && new.version == old.version;
+
+            // The result of a search that an operator has ended in the meantime would switch tiering on again.
+            let is_accepted = may_commit && !old.skips_store() && new.is_valid() && (is_next || drops_list);
             if is_accepted { Some(new) } else { current }
         }
         RemoteAction::AdvanceStart(start) => {
-            // Only a replica that is about to lead looks for a newer list, and this one leads already.
-            let is_recovered = old.is_recovered && is_live;
-            let start = start.max(old.start);
-
-            // The leader may have applied only a part of the saved start. The new start still rests on that.
-            let saved_start = SavedStart { offset: old.saved_start.offset.min(start), ..old.saved_start };
-            Some(RemoteLog { start, is_removed: false, is_recovered, saved_start, ..old })
+            // A removed log is revived only by a replica that leads, and therefore has nothing left to recover.
+            let recovery = old.recovery.filter(|_| is_live);
+            Some(RemoteLog { start: start.max(old.start), is_removed: false, recovery, ..old })
         }
-        RemoteAction::Confirm => current.and_then(remote_guards::confirm),
+        RemoteAction::Confirm => current.and_then(|log| confirm(log, conditions.index)),
         RemoteAction::Remove { previous, version } => {
             // A recovered log may not know its newest list, whose objects the removal would order deleted.
-            let is_accepted = !conditions.is_enabled && !old.is_recovered && follows(previous, version);
-            let removed = RemoteLog { version: Some(version), is_removed: true, ..Default::default() };
-            if is_accepted { Some(removed) } else { current }
+            let is_accepted = !conditions.is_enabled && !old.is_recovered() && follows(previous, version);
+            if is_accepted { Some(RemoteLog::removed(Some(version))) } else { current }
         }
     }
 }
 
-fn record_logs(draft: &mut Draft<'_>, topic: TopicId, logs: Vec<(PartitionIndex, Option<RemoteLog>)>) {
-    if !logs.is_empty() {
-        draft.record(MetadataRecord::Remote(RemoteRecord::LogsChanged { topic, logs }));
+/// Returns what remains of a log for which no newer segment list will be adopted, from `index` on.
+fn confirm(log: RemoteLog, index: MetadataIndex) -> Option<RemoteLog> {
+    if !log.is_placeholder() {
+        return Some(log.confirmed());
     }
+
+    // As with `Remove`, the new version keeps earlier lists from being adopted, and orders their deletion.
+    if log.skips_store() {
+        return Some(RemoteLog::removed(Some(UploadId { index, nonce: 0 })));
+    }
+
+    // A removed log makes every replica save deletions, even one that is added later.
+    let was_tiered = log.recovery.is_some_and(|recovery| recovery.saved_start != SavedStart::NONE);
+    (was_tiered || log.version.is_some()).then(|| RemoteLog::removed(log.version))
 }
 
 /// Makes the leaders of the partitions from `first` on look for remote records that only lost metadata has known.
@@ -162,7 +170,7 @@ pub(super) fn expect_lost_logs(draft: &mut Draft<'_>, topic: TopicId, first: Par
     if draft.image().remote().store().is_some() {
         remote_store::withdraw_acceptance(draft);
         let logs = draft.image().unknown_remote_logs(topic, first);
-        record_logs(draft, topic, logs);
+        draft.record_remote_logs(topic, logs);
     }
 }
 
@@ -217,7 +225,7 @@ pub(super) fn restore_topic(
         let reason = format!("topic {name} has remote logs, but lacks remote.storage.enable=true");
         return Err(RejectionCode::InvalidConfig.because(reason));
     }
-    record_logs(draft, id, logs);
+    draft.record_remote_logs(id, logs);
     Ok(())
 }
 
@@ -273,11 +281,12 @@ mod tests {
     }
 
     fn removed(version: u64) -> RemoteLog {
-        RemoteLog { is_removed: true, ..log(version, 0, 0) }
+        RemoteLog::removed(Some(id(version)))
     }
 
-    fn recovered(log: RemoteLog) -> RemoteLog {
-        RemoteLog { is_recovered: true, ..log }
+    /// Returns a recovered log whose leader has applied a saved start.
+    fn raised(log: RemoteLog, start: i64) -> RemoteLog {
+        RemoteLog { start: Offset(start), ..log.recovered() }
     }
 
     fn commit(previous: u64, version: u64, start: i64, end: i64) -> RemoteAction {
@@ -298,17 +307,20 @@ mod tests {
             (live, commit(3, 4, 0, 60), DISABLED, Some(log(4, 10, 60))),
             (live, commit(3, 9, 50, 0), ENABLED, Some(log(9, 50, 0))),
             (Some(removed(3)), commit(3, 4, 2, 5), ENABLED, Some(log(4, 2, 5))),
-            (live.map(recovered), commit(3, 4, 10, 60), FOREIGN, Some(log(4, 10, 60))),
-            (live.map(recovered), commit(3, 3, 30, 0), FOREIGN, Some(log(3, 30, 0))),
+            (live.map(RemoteLog::recovered), commit(3, 4, 10, 60), FOREIGN, Some(log(4, 10, 60))),
+            (live.map(RemoteLog::recovered), commit(3, 3, 30, 0), FOREIGN, Some(log(3, 30, 0))),
             (None, AdvanceStart(Offset(7)), NO_STORE, Some(log(0, 7, 0))),
             (None, AdvanceStart(Offset(-7)), ENABLED, Some(log(0, 0, 0))),
             (live, AdvanceStart(Offset(70)), DISABLED, Some(log(3, 70, 50))),
-            (live.map(recovered), AdvanceStart(Offset(20)), FOREIGN, Some(recovered(log(3, 20, 50)))),
-            (Some(recovered(removed(3))), AdvanceStart(Offset(7)), ENABLED, Some(log(3, 7, 0))),
-            (live.map(recovered), Confirm, FOREIGN, live),
+            (live.map(RemoteLog::recovered), AdvanceStart(Offset(20)), FOREIGN, Some(raised(log(3, 10, 50), 20))),
+            (Some(raised(log(3, 10, 50), 20)), commit(3, 4, 15, 60), FOREIGN, Some(log(4, 15, 60))),
+            (Some(raised(log(3, 10, 50), 20)), commit(3, 4, 5, 60), FOREIGN, Some(log(4, 10, 60))),
+            (Some(raised(log(3, 10, 50), 20).recovered()), commit(3, 4, 15, 60), FOREIGN, Some(log(4, 15, 60))),
+            (Some(removed(3).recovered()), AdvanceStart(Offset(7)), ENABLED, Some(log(3, 7, 0))),
+            (live.map(RemoteLog::recovered), Confirm, FOREIGN, live),
             (Some(RemoteLog::UNKNOWN), Confirm, ENABLED, None),
             (Some(RemoteLog::UNKNOWN), Confirm, DISABLED, None),
-            (Some(recovered(log(3, 0, 0))), Confirm, DISABLED, Some(removed(3))),
+            (Some(log(3, 0, 0).recovered()), Confirm, DISABLED, Some(removed(3))),
             (live, remove(3, 4), DISABLED, Some(removed(4))),
             (Some(log(0, 7, 0)), remove(0, 4), DISABLED, Some(removed(4))),
         ];
@@ -330,7 +342,7 @@ mod tests {
             ("the end would fall", live, commit(3, 4, 10, 49), ENABLED),
             ("visible records would be dropped", live, commit(3, 4, 49, 0), ENABLED),
             ("only a recovered log can lack its list", live, commit(3, 3, 30, 0), ENABLED),
-            ("another list was deleted", live.map(recovered), commit(2, 2, 30, 0), FOREIGN),
+            ("another list was deleted", live.map(RemoteLog::recovered), commit(2, 2, 30, 0), FOREIGN),
             ("the directory is foreign", live, commit(3, 4, 10, 60), FOREIGN),
             ("there is no directory", None, commit(0, 4, 0, 60), NO_STORE),
             ("tiering is off", None, commit(0, 4, 0, 60), DISABLED),
@@ -342,7 +354,7 @@ mod tests {
             ("there is no log", None, remove(0, 4), DISABLED),
             ("tiering is on again", live, remove(3, 4), ENABLED),
             ("an upload has won", live, remove(2, 4), DISABLED),
-            ("there may be a newer list", live.map(recovered), remove(3, 4), DISABLED),
+            ("there may be a newer list", live.map(RemoteLog::recovered), remove(3, 4), DISABLED),
         ];
         for (reason, current, action, conditions) in cases {
             assert_eq!(next_log(current, action, conditions), current, "{reason}: {action:?}");

@@ -7,11 +7,10 @@
 use super::draft::{ConfigValues, Draft};
 use super::{Rejection, RejectionCode};
 use crate::base::ids::TopicId;
+use crate::metadata::Image;
 use crate::metadata::configs::{
     CLEANUP_POLICY, ConfigScope, DELETE_ON_DISABLE, REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE, is_true,
 };
-use crate::metadata::remote::{RemoteLog, RemoteRecord};
-use crate::metadata::{Image, MetadataRecord};
 
 const DEFAULT_CLEANUP_POLICY: &str = "log.cleanup.policy";
 
@@ -82,46 +81,6 @@ pub(super) fn check_switches(
     Ok(())
 }
 
-/// Returns whether the settings of a topic say that its remote records are not wanted.
-pub(super) fn gives_up_records(image: &Image, topic: TopicId) -> bool {
-    let deletes = image.configs().value(&ConfigScope::Topic(topic), DELETE_ON_DISABLE).is_some_and(is_true);
-    deletes && !image.configs().is_tiering_enabled(topic)
-}
-
-/// Returns what remains of a log for which no newer segment list will be adopted.
-pub(super) fn confirm(log: RemoteLog) -> Option<RemoteLog> {
-    if log.is_placeholder() {
-        return log.version.map(|_| RemoteLog { version: log.version, is_removed: true, ..RemoteLog::default() });
-    }
-    Some(log.confirmed())
-}
-
-/// Lets the leaders of a topic go on without the store, because an operator has given up its remote records.
-///
-/// Fails while a partition that must search has had no leader, because only a leader can apply the saved start (T6).
-pub(super) fn end_searches(draft: &mut Draft<'_>, topic: TopicId) -> Result<(), Rejection> {
-    let image = draft.image();
-    let searching = image.remote().logs_of(topic).filter(|(_, log)| log.is_recovered && !log.is_removed);
-    let logs: Vec<_> = searching.map(|(index, log)| (index, confirm(log))).collect();
-
-    // A partition whose brokers have all been removed gets no leader, and must not hold up the others.
-    let awaits_leader = |index| {
-        let Some(partition) = image.topics().get(topic).and_then(|it| it.partition(index)) else { return false };
-        partition.state.awaits_recovery && partition.replicas.iter().any(|node| image.nodes().get(*node).is_some())
-    };
-    if let Some((index, _)) = logs.iter().find(|(index, _)| awaits_leader(*index)) {
-        return Err(RejectionCode::PolicyViolation.because(format!(
-            "partition {index} has had no leader since the recovery, so deleted records could return if the remote \
-             records were given up now: start its brokers, or request an unclean election, and try again"
-        )));
-    }
-
-    if !logs.is_empty() {
-        draft.record(MetadataRecord::Remote(RemoteRecord::LogsChanged { topic, logs }));
-    }
-    Ok(())
-}
-
 fn check_enabling(image: &Image, topic: TopicId, name: &str, policy: Option<&str>) -> Result<(), Rejection> {
     let reason = if !Image::can_be_tiered(name) {
         format!("Remote log storage is not supported for the internal topic {name}.")
@@ -132,7 +91,7 @@ fn check_enabling(image: &Image, topic: TopicId, name: &str, policy: Option<&str
     } else if may_compact(image, policy) {
         "Remote log storage only supports topics with cleanup.policy=delete or cleanup.policy being an empty list."
             .to_owned()
-    } else if image.is_tiered(topic) {
+    } else if image.is_tiered(topic) || image.remote().logs_of(topic).any(|(_, log)| log.skips_store()) {
         // While tiering is off, replicas go on without the producer state of the remote records (T6). Those records
         // must therefore not stay.
         format!(

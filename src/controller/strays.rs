@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::configs::to_topic_setting;
 use super::draft::Draft;
-use super::{Rejection, RejectionCode, elections, nodes, remote, remote_guards, saved_starts, topics};
+use super::{Rejection, RejectionCode, elections, nodes, remote, remote_guards, remote_recovery, topics};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::config::internal_topics::{InternalTopic, TRANSACTION_STATE};
 use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
@@ -104,7 +104,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     // The settings of an existing topic may be older than these logs, and the request cannot correct them.
     if first.0 > 0 || draft.image().configs().is_tiering_enabled(topic) {
         remote::expect_lost_logs(draft, topic, first);
-        saved_starts::record(draft, starts);
+        remote_recovery::record_saved_starts(draft, starts);
     }
     super::schema_registry::configure_topic(draft);
     Ok(())
@@ -243,7 +243,7 @@ fn build_partitions(holders: &[(NodeId, &StrayTopic)], first: PartitionIndex) ->
         replicas.sort_unstable();
         let (Reverse((best, _)), leader) = replicas[0];
 
-        // An election leaves no epoch in an idle log, but no saved start may apply to the records that follow.
+        // A saved start can have a later epoch than any record, and must not apply to the records that follow.
         let saved = holders.iter().filter_map(|(_, stray)| stray.saved_starts.get(&index));
         let leader_epoch = saved.map(|start| start.leader_epoch).fold(best.epoch, LeaderEpoch::max).next();
         let state = PartitionState {

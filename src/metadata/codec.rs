@@ -17,8 +17,7 @@ use super::mirror_codec::{decode_mirror_record, encode_mirror_record};
 use super::nodes::{BootKind, BrokerEndpoint, LogReport, LogReports, Registration, StrayTopic, Strays};
 use super::past_names::PastName;
 use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, Receipt, RecordOrigin};
-use super::remote_codec::{decode_remote_record, encode_remote_record};
-use super::remote_codec::{decode_saved_start, encode_saved_start};
+use super::remote_codec::{decode_remote_record, decode_saved_start, encode_remote_record, encode_saved_start};
 use super::security::AclVersion;
 use super::security_codec::{
     credential_record, decode_acl, decode_credential_record, decode_quota_record, decode_stage, encode_acl,

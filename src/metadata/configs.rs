@@ -54,6 +54,11 @@ pub(crate) fn remove_compaction(policy: &mut Vec<String>) {
     policy.retain(|item| item != "compact");
 }
 
+/// Returns whether a topic whose settings have these values does not want the records that only the store has.
+pub(crate) fn gives_up_remote_records<'a>(value: impl Fn(&str) -> Option<&'a str>) -> bool {
+    value(DELETE_ON_DISABLE).is_some_and(is_true) && !value(REMOTE_STORAGE_ENABLE).is_some_and(is_true)
+}
+
 /// Parses a boolean setting as the `config` module does.
 pub(crate) fn is_true(value: &str) -> bool {
     value.trim().eq_ignore_ascii_case("true")

@@ -323,7 +323,7 @@ pub struct StrayTopic {
     pub partitions: BTreeMap<PartitionIndex, LogEnd>,
     /// The log start offsets that are above 0.
     pub starts: BTreeMap<PartitionIndex, Offset>,
-    /// The starts that the logs have saved while they were tiered. Logs without one are left out.
+    /// The saved starts of the logs that are or were tiered.
     pub saved_starts: BTreeMap<PartitionIndex, SavedStart>,
     /// Whether a log may begin with deleted records, because nothing confirms its start offset.
     pub has_unknown_start: bool,

@@ -53,7 +53,7 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
             MetadataRecord::Remote(RemoteRecord::StoreSet(store)) => *store = Arc::new(store.surrendered()),
             // The lost metadata may have committed newer segment lists, and the brokers may have deleted their copies.
             MetadataRecord::Remote(RemoteRecord::LogsChanged { logs, .. }) => {
-                logs.iter_mut().filter_map(|(_, log)| log.as_mut()).for_each(|log| log.is_recovered = true);
+                logs.iter_mut().filter_map(|(_, log)| log.as_mut()).for_each(|log| *log = log.recovered());
             }
             _ => {}
         }

@@ -57,13 +57,24 @@ pub struct RemoteLog {
     pub version: Option<UploadId>,
     /// `None` if there is no segment list.
     pub segments: Option<RemoteSegments>,
-    /// Whether tiering was switched off. The record then remains only to order the deletion of the objects (T9).
-    /// Its start is 0, so that a revived log is not bound by it.
+    /// Whether the remote records were given up, or a recovery has found none. The record then remains to order the
+    /// deletion of the objects before its version (T9), and to make replicas save deletions (T6). Its start is 0, so
+    /// that it does not bind a revived log.
     pub is_removed: bool,
-    /// Whether lost metadata may have committed a newer segment list, for which no leader has looked yet.
-    pub is_recovered: bool,
-    /// The greatest start that a replica has reported since the recovery. It is cleared with `is_recovered`.
+    /// Present from a recovery of the metadata until a leader has made up for what the lost metadata knew (T6).
+    pub recovery: Option<LogRecovery>,
+}
+
+/// The state of a remote log for which lost metadata may have committed a newer segment list, or a later start.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct LogRecovery {
+    /// The start in the recovered metadata. An adopted list can lower the start to this offset, because the list may
+    /// have records of a later epoch, to which the saved start does not apply.
+    pub recovered_start: Offset,
+    /// The greatest start that a replica has reported since the recovery.
     pub saved_start: SavedStart,
+    /// Whether an operator has given up the remote records. The leader then only applies the saved start.
+    pub skips_store: bool,
 }
 
 impl RemoteLog {
@@ -73,24 +84,44 @@ impl RemoteLog {
         version: None,
         segments: None,
         is_removed: false,
-        is_recovered: true,
-        saved_start: SavedStart::NONE,
+        recovery: Some(LogRecovery { recovered_start: Offset(0), saved_start: SavedStart::NONE, skips_store: false }),
     };
 
-    /// Returns whether this is [`Self::UNKNOWN`], possibly with the version of a removed log that it has replaced.
-    pub(crate) fn is_placeholder(&self) -> bool {
-        Self { version: None, saved_start: SavedStart::NONE, ..*self } == Self::UNKNOWN
+    pub(crate) fn removed(version: Option<UploadId>) -> Self {
+        Self { version, is_removed: true, ..Self::default() }
     }
 
-    /// Returns the offset below which an adopted list cannot lower the start. A start that rests on the saved one does
-    /// not count, because the list may have records of a later epoch, to which that does not apply.
+    /// Returns whether this log began as [`Self::UNKNOWN`], and has got neither a start nor a segment list since. It
+    /// may have the version of a removed log that it has replaced.
+    pub(crate) fn is_placeholder(&self) -> bool {
+        self.is_recovered() && !self.is_removed && self.start == Offset(0) && self.segments.is_none()
+    }
+
+    /// Returns whether a leader has yet to check this log since a recovery.
+    pub fn is_recovered(&self) -> bool {
+        self.recovery.is_some()
+    }
+
+    /// Returns whether an operator has ordered the leader of this recovered log not to search the store.
+    pub(crate) fn skips_store(&self) -> bool {
+        self.recovery.is_some_and(|recovery| recovery.skips_store)
+    }
+
+    /// Returns the offset below which a new segment list cannot lower the start.
     pub(crate) fn firm_start(&self) -> Offset {
-        if self.start == self.saved_start.offset { Offset(0) } else { self.start }
+        self.recovery.map_or(self.start, |recovery| recovery.recovered_start)
+    }
+
+    /// Returns this log as it is after a recovery. An earlier order to skip the store may be out of date.
+    pub(crate) fn recovered(self) -> Self {
+        let earlier = self.recovery.unwrap_or_default();
+        let recovery = LogRecovery { recovered_start: self.firm_start(), skips_store: false, ..earlier };
+        Self { recovery: Some(recovery), ..self }
     }
 
     /// Returns this log as it is once no leader has to look for a newer one.
     pub(crate) fn confirmed(self) -> Self {
-        Self { is_recovered: false, saved_start: SavedStart::NONE, ..self }
+        Self { recovery: None, ..self }
     }
 
     /// Returns the offset from which the next upload continues.
@@ -116,9 +147,11 @@ impl RemoteLog {
     }
 
     pub(super) fn digest(&self, topic: TopicId, index: PartitionIndex) -> Digest {
-        let flags = u32::from(self.is_removed) << 1 | u32::from(self.is_recovered);
+        let flags =
+            u32::from(self.skips_store()) << 2 | u32::from(self.is_removed) << 1 | u32::from(self.is_recovered());
         let digest = Digest::new(DigestKind::RemoteLog).bytes(&topic.0.0).pair(index.0 as u32, flags);
-        let digest = self.saved_start.digest(digest.word(self.start.0 as u64));
+        let digest = digest.word(self.start.0 as u64);
+        let digest = self.recovery.map_or(digest, |it| it.saved_start.digest(digest.word(it.recovered_start.0 as u64)));
         let digest = self.version.map_or(digest, |id| digest.word(id.index.0).word(id.nonce));
         let Some(segments) = self.segments else { return digest };
 

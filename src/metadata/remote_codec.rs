@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use super::malformed::MalformedRecord;
 use super::mirror_codec::{decode_topic_id, decode_topic_ids, encode_id, encode_topic_ids};
-use super::remote::{Checksum, Claim, Ownership, RemoteLog, RemoteRecord, RemoteSegments, RemoteStore, UploadId};
-use super::saved_start::SavedStart;
+use super::remote::{
+    Checksum, Claim, LogRecovery, Ownership, RemoteLog, RemoteRecord, RemoteSegments, RemoteStore, UploadId,
+};
+use super::saved_start::{SavedStart, TieringPhase};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex};
 use crate::grpc::metadata as proto;
@@ -106,8 +108,11 @@ pub(crate) fn encode_log(log: RemoteLog) -> proto::RemoteLog {
         version: log.version.map(encode_upload_id),
         segments: log.segments.map(encode_segments),
         is_removed: log.is_removed,
-        is_recovered: log.is_recovered,
-        saved_start: encode_saved_start(log.saved_start),
+        recovery: log.recovery.map(|recovery| proto::LogRecovery {
+            recovered_start: recovery.recovered_start.0,
+            saved_start: encode_saved_start(recovery.saved_start),
+            skips_store: recovery.skips_store,
+        }),
     }
 }
 
@@ -117,23 +122,26 @@ pub(crate) fn decode_log(it: proto::RemoteLog) -> RemoteLog {
         version: it.version.map(decode_upload_id),
         segments: it.segments.map(decode_segments),
         is_removed: it.is_removed,
-        is_recovered: it.is_recovered,
-        saved_start: decode_saved_start(it.saved_start),
+        recovery: it.recovery.map(|recovery| LogRecovery {
+            recovered_start: Offset(recovery.recovered_start),
+            saved_start: decode_saved_start(recovery.saved_start),
+            skips_store: recovery.skips_store,
+        }),
     }
 }
 
 pub(super) fn encode_saved_start(start: SavedStart) -> Option<proto::SavedStart> {
-    let SavedStart { leader_epoch, offset, is_tiered } = start;
-    (start != SavedStart::NONE).then_some(proto::SavedStart {
-        leader_epoch: leader_epoch.0,
-        offset: offset.0,
-        is_tiered,
+    (start.tiering != TieringPhase::Never).then_some(proto::SavedStart {
+        leader_epoch: start.leader_epoch.0,
+        offset: start.offset.0,
+        is_tiered: start.is_tiered(),
     })
 }
 
 pub(super) fn decode_saved_start(it: Option<proto::SavedStart>) -> SavedStart {
-    let proto::SavedStart { leader_epoch, offset, is_tiered } = it.unwrap_or_default();
-    SavedStart { leader_epoch: LeaderEpoch(leader_epoch), offset: Offset(offset), is_tiered }
+    let Some(proto::SavedStart { leader_epoch, offset, is_tiered }) = it else { return SavedStart::NONE };
+    let tiering = if is_tiered { TieringPhase::Active } else { TieringPhase::Ended };
+    SavedStart { leader_epoch: LeaderEpoch(leader_epoch), offset: Offset(offset), tiering }
 }
 
 pub(crate) fn encode_upload_id(id: UploadId) -> proto::UploadId {

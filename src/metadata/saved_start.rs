@@ -16,55 +16,104 @@ use crate::base::ids::{LeaderEpoch, Offset};
 pub struct SavedStart {
     pub leader_epoch: LeaderEpoch,
     pub offset: Offset,
-    /// Whether the partition had a remote log. The store must then have the records from `offset` to the local start.
-    pub is_tiered: bool,
+    pub tiering: TieringPhase,
+}
+
+/// A partition's use of the store, as far as one replica knows it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub enum TieringPhase {
+    #[default]
+    Never,
+    /// The partition has had a remote log. The store may still have its records, so deletions must still be saved.
+    Ended,
+    /// The partition has a remote log. The store must have the records from the saved start to the local start.
+    Active,
+}
+
+impl TieringPhase {
+    /// Returns the word for this phase in a checkpoint.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Never => "local",
+            Self::Ended => "was-tiered",
+            Self::Active => "tiered",
+        }
+    }
+
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        [Self::Never, Self::Ended, Self::Active].into_iter().find(|phase| phase.name() == name)
+    }
 }
 
 impl SavedStart {
     /// The value of a replica that has never been tiered, or has lost its checkpoint.
-    pub const NONE: Self = Self { leader_epoch: LeaderEpoch(0), offset: Offset(0), is_tiered: false };
+    pub const NONE: Self = Self { leader_epoch: LeaderEpoch(0), offset: Offset(0), tiering: TieringPhase::Never };
 
-    /// Returns what to save once the metadata has this `state` and this `remote` log.
-    pub(crate) fn follow(self, state: &PartitionState, remote: Option<RemoteLog>) -> Self {
-        match remote {
+    /// Returns the value for a deletion that a leader has made after tiering was switched off.
+    pub(crate) fn after_tiering(leader_epoch: LeaderEpoch, offset: Offset) -> Self {
+        Self { leader_epoch, offset, tiering: TieringPhase::Ended }
+    }
+
+    pub(crate) fn is_tiered(self) -> bool {
+        self.tiering == TieringPhase::Active
+    }
+
+    /// Returns what to save once the metadata has this `state` and this `recorded` log, which may be a removed one.
+    pub(crate) fn follow(self, state: &PartitionState, recorded: Option<RemoteLog>) -> Self {
+        let leader_epoch = state.leader_epoch;
+        match recorded.filter(|log| !log.is_removed) {
             // Recovered metadata can lack deletions and uploads that this replica has seen.
-            Some(remote) if remote.is_recovered => self.max(remote.saved_start),
+            Some(RemoteLog { recovery: Some(recovery), .. }) => self.max(recovery.saved_start),
             None if state.awaits_recovery => self,
-            Some(remote) => Self { leader_epoch: state.leader_epoch, offset: remote.start, is_tiered: true },
-            // The store may still have the deleted records.
-            None => Self { is_tiered: false, ..self },
+            // A follower can receive a later deletion from its leader before its metadata has the end of tiering.
+            Some(remote) if self.leader_epoch == leader_epoch && self.offset > remote.start => self,
+            Some(remote) => Self { leader_epoch, offset: remote.start, tiering: TieringPhase::Active },
+            None if recorded.is_some() || self.is_tiered() => Self { tiering: TieringPhase::Ended, ..self },
+            None => self,
         }
     }
 
     pub(super) fn digest(self, digest: Digest) -> Digest {
-        digest.pair(self.leader_epoch.0 as u32, self.is_tiered.into()).word(self.offset.0 as u64)
+        digest.pair(self.leader_epoch.0 as u32, self.tiering as u32).word(self.offset.0 as u64)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::TieringPhase::{Active, Ended};
     use super::*;
+    use crate::metadata::remote::LogRecovery;
 
-    fn start(leader_epoch: i32, offset: i64, is_tiered: bool) -> SavedStart {
-        SavedStart { leader_epoch: LeaderEpoch(leader_epoch), offset: Offset(offset), is_tiered }
+    fn start(leader_epoch: i32, offset: i64, tiering: TieringPhase) -> SavedStart {
+        SavedStart { leader_epoch: LeaderEpoch(leader_epoch), offset: Offset(offset), tiering }
     }
 
     #[test]
     fn only_a_current_remote_log_and_other_replicas_raise_the_saved_start() {
-        let saved = start(3, 50, true);
+        let saved = start(3, 50, Active);
         let led = PartitionState { leader_epoch: LeaderEpoch(8), ..PartitionState::default() };
         let awaiting = PartitionState { awaits_recovery: true, ..led };
-        let live = RemoteLog { start: Offset(70), ..RemoteLog::default() };
-        let reported = |saved_start| Some(RemoteLog { saved_start, ..RemoteLog::UNKNOWN });
-        for (case, state, remote, expected) in [
-            ("a deletion", led, Some(live), start(8, 70, true)),
-            ("recovered metadata", led, Some(RemoteLog::UNKNOWN), saved),
-            ("recovered metadata that knows of no store", awaiting, None, saved),
-            ("another replica has saved more", led, reported(start(3, 60, true)), start(3, 60, true)),
-            ("another replica has an older value", led, reported(start(2, 60, true)), saved),
-            ("tiering was switched off", led, None, start(3, 50, false)),
+        let live = Some(RemoteLog { start: Offset(70), ..RemoteLog::default() });
+        let removed = Some(RemoteLog { is_removed: true, ..RemoteLog::default() });
+        let reported = |saved_start| {
+            let recovery = Some(LogRecovery { saved_start, ..LogRecovery::default() });
+            Some(RemoteLog { recovery, ..RemoteLog::default() })
+        };
+        for (case, before, state, recorded, expected) in [
+            ("a deletion", saved, led, live, start(8, 70, Active)),
+            ("recovered metadata", saved, led, Some(RemoteLog::UNKNOWN), saved),
+            ("recovered metadata that knows of no store", saved, awaiting, None, saved),
+            ("another replica has saved more", saved, led, reported(start(3, 60, Active)), start(3, 60, Active)),
+            ("another replica has an older value", saved, led, reported(start(2, 60, Active)), saved),
+            ("tiering was switched off", saved, led, removed, start(3, 50, Ended)),
+            ("a recovery has dropped the log", saved, led, None, start(3, 50, Ended)),
+            ("the replica is newer than the removal", SavedStart::NONE, led, removed, start(0, 0, Ended)),
+            ("the partition was never tiered", SavedStart::NONE, led, None, SavedStart::NONE),
+            ("the leader is ahead of the metadata", start(8, 80, Ended), led, live, start(8, 80, Ended)),
+            ("tiering is on again", start(8, 70, Ended), led, live, start(8, 70, Active)),
+            ("an election has reused offsets", start(7, 80, Ended), led, live, start(8, 70, Active)),
         ] {
-            assert_eq!(saved.follow(&state, remote), expected, "{case}");
+            assert_eq!(before.follow(&state, recorded), expected, "{case}");
         }
     }
 }

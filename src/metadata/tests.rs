@@ -8,7 +8,7 @@ use super::nodes::{BootKind, LogReport, LogReports, Registration};
 use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use super::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use super::record::{Activation, FeatureLevel, MetadataHeader, PartitionChange, Receipt, RecordOrigin};
-use super::saved_start::SavedStart;
+use super::saved_start::{SavedStart, TieringPhase};
 use super::security::{AclVersion, SecurityStage};
 use super::users::{ScramCredential, ScramMechanism};
 use super::{Delta, Image, MetadataBatch, MetadataRecord, StateHash, snapshot};
@@ -119,7 +119,7 @@ fn cluster_history() -> Vec<MetadataRecord> {
 /// Returns a report of each log state, with and without an end.
 fn log_reports() -> LogReports {
     let end = LogEnd { epoch: LeaderEpoch(1), offset: Offset(40) };
-    let saved_start = SavedStart { leader_epoch: LeaderEpoch(1), offset: Offset(7), is_tiered: true };
+    let saved_start = SavedStart { leader_epoch: LeaderEpoch(1), offset: Offset(7), tiering: TieringPhase::Active };
     let reports = LogState::ALL.into_iter().flat_map(|state| {
         [None, Some(LogEnd::EMPTY), Some(end)].map(|end| LogReport {
             leader_epoch: LeaderEpoch(2),

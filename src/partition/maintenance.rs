@@ -64,7 +64,7 @@ impl Partition {
             state.request_start(self, before, effects)?;
             state.maintenance.was_trimmed = true;
             state.request_maintenance(self, effects);
-            let needs_checkpoint = state.was_tiered || state.is_tiered();
+            let needs_checkpoint = state.is_tiered() || state.has_left_tiering();
             Ok(DeleteResult { log_start: state.start(), replicated: state.wait_for_deletion(before), needs_checkpoint })
         })
     }
@@ -418,25 +418,27 @@ impl PartitionInner {
         *scheduled
     }
 
-    /// Advances the log start offset and notifies readers and followers.
+    /// Advances the log start offset and notifies readers and followers. Saves the deletion if tiering has ended (T6).
     pub(crate) fn advance_log_start(
         &mut self,
         partition: &Arc<Partition>,
         start: Offset,
         effects: &mut PostUnlock,
     ) -> Result<(), PartitionError> {
-        if start <= self.log.log_start() {
+        // The store can have records from before the log start, so even their deletion is saved. It covers all of them,
+        // because the client gets the log start as its low watermark.
+        let moves = start > self.log.log_start();
+        let must_save = self.has_left_tiering() && (moves || start > self.saved_start.offset);
+        if !moves && !must_save {
             return Ok(());
         }
-        self.log.advance_log_start(start)?;
-        let is_deletion_to_save = self.was_tiered && !self.is_tiered();
+        if moves {
+            self.log.advance_log_start(start)?;
+        }
         if let Role::Leading(leader) = &mut self.role {
             leader.core.on_log_start(start);
-
-            // A follower cannot distinguish a deletion from local retention, because its metadata may be behind.
-            if is_deletion_to_save {
-                let leader_epoch = leader.core.leader_epoch();
-                self.saved_start = SavedStart { leader_epoch, offset: start, is_tiered: false };
+            if must_save {
+                self.saved_start = SavedStart::after_tiering(leader.core.leader_epoch(), self.log.log_start());
             }
         }
         self.wake_readers(effects);

@@ -22,7 +22,7 @@ use crate::base::time::Millis;
 use crate::log::{Log, TxnIndexCount};
 use crate::metadata::mirrors::PartitionWriter;
 use crate::metadata::remote::RemoteLog;
-use crate::metadata::saved_start::SavedStart;
+use crate::metadata::saved_start::{SavedStart, TieringPhase};
 use crate::replication_rules::follower::{Follower, FollowerEffects, Watermarks};
 use crate::replication_rules::leader::{Leader, LeaderAssignment, LeaderEffects};
 use crate::replication_rules::producers::Producers;
@@ -100,8 +100,6 @@ pub(super) struct PartitionInner {
     pub(super) has_follower_readers: bool,
     pub(super) maintenance: MaintenanceState,
     pub(super) saved_start: SavedStart,
-    /// Whether the metadata has a removed remote log. The store may still have its records.
-    pub(super) was_tiered: bool,
     pub(super) tiering: TieringState,
     /// Set when a write fails for lack of disk space. A follower does not reopen its stream until space is freed.
     pub(super) is_disk_full: bool,
@@ -275,7 +273,6 @@ impl Partition {
             has_follower_readers: false,
             maintenance: MaintenanceState::default(),
             saved_start: SavedStart::NONE,
-            was_tiered: false,
             tiering: TieringState::default(),
             is_disk_full: false,
             follow_after: Millis(0),
@@ -407,7 +404,11 @@ impl PartitionInner {
         // T4: if this log starts after the remote end, followers may have the only copies of the records in between.
         let local_start = self.log.log_start();
         let log_start = self.remote.map_or(local_start, |remote| local_start.min(remote.end()));
-        Watermarks { high_watermark: self.role.high_watermark(), log_start }
+
+        // T6: in the other phases, followers take the saved start from the metadata, or need none.
+        let has_ended = self.saved_start.tiering == TieringPhase::Ended;
+        let saved_start = if has_ended { self.saved_start } else { SavedStart::NONE };
+        Watermarks { high_watermark: self.role.high_watermark(), log_start, saved_start }
     }
 
     /// Returns the offset below which all records are replicated and no transaction is open.

@@ -19,7 +19,7 @@ pub(super) fn is_needed(part: Part, log: RemoteLog, store: &RemoteStore, owner: 
     // The keeper deletes what a change has made garbage only after two further claims (T9).
     let newest = owner.claims.keys().next_back();
     let is_outdated = newest.is_some_and(|(number, _)| number.saturating_sub(store.claim.number) >= 2);
-    let Some(segments) = log.segments.filter(|_| !is_outdated && !log.is_recovered) else { return false };
+    let Some(segments) = log.segments.filter(|_| !is_outdated && !log.is_recovered()) else { return false };
     match part {
         Part::List(version) => log.version == Some(version),
         Part::Segment { end } => log.start < end && (segments.first_end..=segments.end).contains(&end),
@@ -46,7 +46,7 @@ mod tests {
             ("a visible segment", segment(50), log, 0, true),
             ("a segment before the start", segment(20), log, 0, false),
             ("the log has no segments", segment(50), RemoteLog::default(), 0, false),
-            ("the log is recovered", segment(50), RemoteLog { is_recovered: true, ..log }, 0, false),
+            ("the log is recovered", segment(50), log.recovered(), 0, false),
             ("a round is in progress", segment(50), log, 1, true),
             ("the metadata is outdated", Part::List(id(7)), log, 2, false),
         ] {

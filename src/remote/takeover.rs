@@ -33,7 +33,7 @@ impl Bucket {
         let mut takeover = proto::Takeover::default();
         for (topic, index, log) in image.remote().logs() {
             topics.insert(topic);
-            if log.is_recovered {
+            if log.is_recovered() && !log.skips_store() {
                 takeover.undecided.push(encode_name((topic, index), NO_UPLOAD));
             } else if let Some(version) = log.version {
                 takeover.kept.push(encode_name((topic, index), version));

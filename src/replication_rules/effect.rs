@@ -6,6 +6,7 @@ use super::isr::IsrProposal;
 use super::{EpochEnd, LogOffsets, StreamId};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, Offset};
 use crate::base::time::Millis;
+use crate::metadata::saved_start::SavedStart;
 
 /// An action that the caller must perform for a `Leader`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -38,6 +39,8 @@ pub(crate) enum FollowerEffect {
     HighWatermark(Offset),
     /// The leader's log start advanced, so records before this offset may be deleted.
     LogStart(Offset),
+    /// Save the leader's latest deletion, because a remote store may still have the records.
+    SaveStart(SavedStart),
     /// The replica stopped replicating and kept its data. An operator must compare the logs.
     Fault(ReplicaFault),
 }

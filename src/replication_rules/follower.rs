@@ -18,6 +18,7 @@ use super::{EpochEnd, EpochLookup, LogOffsets, StreamId};
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
+use crate::metadata::saved_start::SavedStart;
 
 /// The output buffer for a follower's effects. The caller owns and reuses it.
 pub(crate) type FollowerEffects = Vec<FollowerEffect>;
@@ -57,6 +58,15 @@ pub struct DataHeader {
 pub struct Watermarks {
     pub high_watermark: Offset,
     pub log_start: Offset,
+    /// The leader's saved start once tiering has been switched off, and otherwise `NONE` (T6). The log start cannot
+    /// take its place, because a follower whose metadata is behind would take local retention for a deletion.
+    pub saved_start: SavedStart,
+}
+
+impl Watermarks {
+    pub fn new(high_watermark: Offset, log_start: Offset) -> Self {
+        Self { high_watermark, log_start, saved_start: SavedStart::NONE }
+    }
 }
 
 /// The follower's decision on whether to append data from the leader.
@@ -215,7 +225,7 @@ impl Follower {
                 self.rejections = 0;
                 self.phase = Phase::Streaming(stream);
                 self.matched_epoch = self.leadership.map(|leadership| leadership.leader_epoch);
-                self.apply_watermarks(Watermarks { high_watermark, log_start }, effects);
+                self.apply_watermarks(Watermarks::new(high_watermark, log_start), effects);
                 self.acknowledge(effects); // report the flushed offset, which the open request does not carry
             }
             OpenResponse::Diverged(theirs) => self.on_diverged(theirs, epochs, effects),
@@ -437,6 +447,9 @@ impl Follower {
         let log_start = watermarks.log_start.min(self.high_watermark);
         if log_start > self.log.log_start {
             effects.push(FollowerEffect::LogStart(log_start));
+        }
+        if watermarks.saved_start != SavedStart::NONE {
+            effects.push(FollowerEffect::SaveStart(watermarks.saved_start));
         }
     }
 

@@ -7,6 +7,7 @@ use crate::grpc::replication as proto;
 use crate::grpc::replication::follower_frame::Frame as FollowerMessage;
 use crate::grpc::replication::leader_frame::Frame as LeaderMessage;
 use crate::log::EpochStart;
+use crate::metadata::saved_start::SavedStart;
 use crate::peer_transport::Lane;
 use crate::replication_rules::effect::{OpenRequest, OpenResponse};
 use crate::replication_rules::follower::Watermarks;
@@ -188,14 +189,19 @@ pub(super) fn decode_watermarks(
     if [marks.high_watermark.len(), marks.log_start.len()] != [rows; 2] {
         return Err(MalformedFrame("the arrays in a Watermarks frame must all have the same length"));
     }
-    let columns = marks.high_watermark.iter().zip(&marks.log_start);
-    let columns = columns.map(|(high, start)| Watermarks { high_watermark: Offset(*high), log_start: Offset(*start) });
-    Ok(marks.handle.iter().copied().zip(columns))
+    let columns = marks.handle.iter().zip(&marks.high_watermark).zip(&marks.log_start);
+    Ok(columns.map(|((handle, high), start)| {
+        let saved_start = decode_saved_start(marks.saved_starts.get(handle).copied());
+        (*handle, Watermarks { high_watermark: Offset(*high), log_start: Offset(*start), saved_start })
+    }))
 }
 
 pub(super) fn encode_watermarks(rows: impl Iterator<Item = (StreamHandle, Watermarks)>) -> proto::LeaderFrame {
     let mut marks = proto::Watermarks::default();
     for (handle, row) in rows {
+        if let Some(start) = encode_saved_start(row.saved_start) {
+            marks.saved_starts.insert(handle, start);
+        }
         marks.handle.push(handle);
         marks.high_watermark.push(row.high_watermark.0);
         marks.log_start.push(row.log_start.0);
@@ -203,6 +209,33 @@ pub(super) fn encode_watermarks(rows: impl Iterator<Item = (StreamHandle, Waterm
     leader_frame(LeaderMessage::Watermarks(marks))
 }
 
+pub(super) fn encode_saved_start(start: SavedStart) -> Option<proto::SavedStart> {
+    (start != SavedStart::NONE)
+        .then_some(proto::SavedStart { leader_epoch: start.leader_epoch.0, offset: start.offset.0 })
+}
+
+pub(super) fn decode_saved_start(start: Option<proto::SavedStart>) -> SavedStart {
+    start.map_or(SavedStart::NONE, |it| SavedStart::after_tiering(LeaderEpoch(it.leader_epoch), Offset(it.offset)))
+}
+
 fn decode_offset(number: i64) -> Result<Offset, MalformedFrame> {
     if number < 0 { Err(MalformedFrame("an offset must not be negative")) } else { Ok(Offset(number)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_rows_that_had_a_saved_start_have_one_after_decoding() {
+        let saved = SavedStart::after_tiering(LeaderEpoch(0), Offset(3));
+        for starts in [[SavedStart::NONE; 2], [SavedStart::NONE, saved], [saved, SavedStart::NONE]] {
+            let marks = starts.map(|saved_start| Watermarks { saved_start, ..Watermarks::new(Offset(9), Offset(4)) });
+            let rows: Vec<(StreamHandle, Watermarks)> = (7..).zip(marks).collect();
+            let Some(LeaderMessage::Watermarks(frame)) = encode_watermarks(rows.iter().copied()).frame else {
+                panic!("the frame should have watermarks");
+            };
+            assert_eq!(decode_watermarks(&frame).unwrap().collect::<Vec<_>>(), rows);
+        }
+    }
 }

@@ -20,7 +20,7 @@ use super::steps::{Change, Plan, Registration, Step};
 use crate::config::CLUSTER_SETTING_KEYS;
 use crate::grpc::admin::CreateTopicRequest;
 use crate::metadata::acls::{WILDCARD, WILDCARD_PRINCIPAL};
-use crate::metadata::configs::{DELETE_ON_DISABLE, REMOTE_STORAGE_ENABLE, is_true};
+use crate::metadata::configs::{REMOTE_STORAGE_ENABLE, gives_up_remote_records, is_true};
 use crate::metadata::quotas::QuotaEntity;
 use crate::metadata::security::ADMIN_USER;
 use crate::security::Principal;
@@ -107,10 +107,11 @@ impl Planner<'_> {
             let end = Retention::resolve(&change.result, &cluster.result, &state.startup);
             let topic_first = Retention::resolve(&change.result, &state.settings, &state.startup);
             let cluster_first = Retention::resolve(current, &cluster.result, &state.startup);
+            let gives_up = |settings: &Settings| gives_up_remote_records(|key| settings.get(key).map(String::as_str));
             let mut losses = start.list_losses(end);
             if is_tiered(current) && !is_tiered(&change.result) {
                 losses.push("the records that are only in the remote store will be deleted".to_owned());
-            } else if gives_up_remote_records(&change.result) && !gives_up_remote_records(current) {
+            } else if gives_up(&change.result) && !gives_up(current) {
                 losses.push("any remote records that a recovery has yet to find will be given up".to_owned());
             }
 
@@ -462,8 +463,4 @@ fn applies_to_caller(rule: &Rule, state: &State) -> bool {
 
 fn is_tiered(settings: &Settings) -> bool {
     settings.get(REMOTE_STORAGE_ENABLE).is_some_and(|value| is_true(value))
-}
-
-fn gives_up_remote_records(settings: &Settings) -> bool {
-    !is_tiered(settings) && settings.get(DELETE_ON_DISABLE).is_some_and(|value| is_true(value))
 }

@@ -226,6 +226,12 @@ fn a_plan_warns_about_lost_records_and_loses_none_between_its_steps() {
         ),
         (
             "topics.a = {}",
+            "topics.a.config.remote.log.delete.on.disable = true",
+            "change topic a | remote.log.delete.on.disable: inherited -> true | warning: any remote records that a \
+             recovery has yet to find will be given up",
+        ),
+        (
+            "topics.a = {}",
             "topics.a.config.retention.ms = '1d'",
             "change topic a | retention.ms: inherited -> 86400000 (1 day) | warning: records older than 1 day will be \
              deleted",

@@ -240,7 +240,7 @@ impl Cluster {
 
         let (leader_position, leader) = self.leader().expect("replication should need a running leader");
         let leader_epoch = leader.leader_epoch();
-        let watermarks = Watermarks { high_watermark: leader.high_watermark(), log_start: Offset(0) };
+        let watermarks = Watermarks::new(leader.high_watermark(), Offset(0));
         let leader_log = self.replicas[leader_position].log.clone();
 
         let Replica { role: Role::Follower(follower), log, .. } = &mut self.replicas[position] else { return Ok(()) };

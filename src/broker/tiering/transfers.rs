@@ -111,7 +111,7 @@ impl<'a> Attempt<'a> {
     /// A disaster recovery counts as an unclean election. Without one, a list that the metadata does not name was never
     /// committed, and adopting it could bring back records that were deleted while the topic was not tiered.
     async fn find_lost_list(&self, start: Offset) -> Result<Option<(SegmentList, Offset)>, JobError> {
-        let is_unknown = self.log.is_none() && self.recorded.is_none_or(|log| log.is_removed && log.is_recovered);
+        let is_unknown = self.log.is_none() && self.recorded.is_none_or(|log| log.is_removed && log.is_recovered());
         if !is_unknown || self.context.partition.unclean_epoch().is_none() {
             return Ok(None);
         }

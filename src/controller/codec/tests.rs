@@ -141,7 +141,7 @@ fn replica_reports() -> Vec<Command> {
     let health_reports = [ReplicaHealth::Online, ReplicaHealth::Impaired, ReplicaHealth::Offline].map(report_health);
 
     let ends = [None, Some(LogEnd::EMPTY), Some(LogEnd { epoch: LeaderEpoch(1), offset: Offset(40) })];
-    let saved_start = SavedStart { leader_epoch: LeaderEpoch(1), offset: Offset(7), is_tiered: true };
+    let saved_start = SavedStart::after_tiering(LeaderEpoch(1), Offset(7));
     let report_logs = |state| {
         let reports = ends.map(|end| LogReport { leader_epoch: LeaderEpoch(2), state, end, saved_start });
         let log_reports: LogReports = replicas.into_iter().zip(reports).collect();

@@ -68,7 +68,7 @@ impl Partition {
                 queue: Arc::clone(queue),
                 opened_at: open.log_end,
                 sent_end: open.log_end,
-                sent: Watermarks { high_watermark, log_start },
+                sent: Watermarks::new(high_watermark, log_start),
                 is_queued: false,
                 are_marks_queued: false,
             });
@@ -408,6 +408,7 @@ impl PartitionInner {
                     self.request_maintenance(partition, effects);
                 }
             }
+            FollowerEffect::SaveStart(start) => self.saved_start = self.saved_start.max(start),
             FollowerEffect::Fault(fault) => effects.push(PartitionEffect::Fault(Arc::clone(partition), fault)),
         }
     }

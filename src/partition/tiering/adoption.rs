@@ -48,7 +48,7 @@ pub(crate) enum RecoveredList {
 /// Returns the saved start, if it deletes records that a recovered partition would serve. Takes the partition lock.
 pub(crate) fn find_missed_deletion(partition: &Partition) -> Option<Offset> {
     let history = LogHistory::of(partition);
-    let remote = history.remote.filter(|remote| remote.is_recovered)?;
+    let remote = history.remote.filter(|remote| remote.is_recovered())?;
 
     // A placeholder is dropped in favour of the local log, unless the store has a list.
     let current_start = if remote.is_placeholder() { history.start } else { remote.start };
@@ -313,7 +313,7 @@ impl LogHistory {
     /// Returns the offsets that should be in the store, but are after the end of its best list.
     fn find_missing_records(&self, known_start: Offset, stored_end: Option<Offset>) -> Option<Range<Offset>> {
         // The local start of a partition that may never have been tiered is simply its start.
-        let remote = self.remote.filter(|remote| !remote.is_placeholder() || self.saved_start.is_tiered)?;
+        let remote = self.remote.filter(|remote| !remote.is_placeholder() || self.saved_start.is_tiered())?;
         let start = known_start.max(stored_end.unwrap_or_default());
         let end = self.local_start_as_leader(remote);
         (start < end).then_some(start..end)
@@ -363,7 +363,8 @@ mod tests {
     use crate::base::clock::WallMillis;
     use crate::base::ids::{MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid};
     use crate::base::object_store::tests::MemoryStore;
-    use crate::metadata::remote::{Checksum, RemoteRecord, RemoteStore};
+    use crate::metadata::remote::{Checksum, LogRecovery, RemoteRecord, RemoteStore};
+    use crate::metadata::saved_start::TieringPhase;
     use crate::metadata::{Image, MetadataRecord};
     use crate::record::{Batch, BatchBuilder, BatchHeader};
     use crate::remote::{GENERATION_SIZE, RemoteSegment, SegmentWriter, claim_key, fork_key};
@@ -533,6 +534,10 @@ mod tests {
         write_takeover(&bucket, 200, RemoteLog::UNKNOWN).await;
         write_claim(&bucket, 200).await;
         assert_eq!(adopt(&bucket).await, Ok(Some(8)), "a recovered cluster has claimed before its search");
+        let recovery = Some(LogRecovery { skips_store: true, ..LogRecovery::default() });
+        write_takeover(&bucket, 250, RemoteLog { recovery, ..RemoteLog::default() }).await;
+        write_claim(&bucket, 250).await;
+        assert_eq!(adopt(&bucket).await, Ok(None), "the operator has given up the remote records");
         write_takeover(&bucket, 300, cloned).await;
         write_claim(&bucket, 300).await;
         assert_eq!(adopt(&bucket).await, Ok(Some(50)), "the operator has chosen the clone after all");
@@ -580,7 +585,7 @@ mod tests {
             ("another recovery has followed", 0, accepting(4).surrendered(), false),
         ] {
             // Local retention may have moved the local start, so that proves no deletion.
-            let remote = Some(RemoteLog { start: Offset(start), ..RemoteLog::UNKNOWN });
+            let remote = Some(RemoteLog { start: Offset(start), ..RemoteLog::default() }.recovered());
             let log = LogHistory { remote, ..history(100, 100, &[]) };
             let objects = bucket.list_partition(KEY).await.unwrap();
             let takeovers = Takeovers::of(&bucket.read_owner().await.unwrap(), Some(&store));
@@ -617,10 +622,10 @@ mod tests {
     #[test]
     fn records_are_missing_unless_the_store_or_the_log_has_them_or_they_are_known_as_deleted() {
         let segments = Some(RemoteSegments { end: Offset(100), ..RemoteSegments::default() });
-        let listed = RemoteLog { start: Offset(20), segments, ..RemoteLog::UNKNOWN };
+        let listed = RemoteLog { start: Offset(20), segments, ..RemoteLog::default() }.recovered();
         let unlisted = RemoteLog { segments: None, ..listed };
-        let tiered = |offset| SavedStart { offset: Offset(offset), is_tiered: true, ..SavedStart::NONE };
-        let untiered = SavedStart { offset: Offset(10), ..SavedStart::NONE };
+        let tiered = |offset| SavedStart { offset: Offset(offset), tiering: TieringPhase::Active, ..SavedStart::NONE };
+        let untiered = SavedStart::after_tiering(LeaderEpoch(0), Offset(10));
         for (case, remote, saved_start, local, stored_end, expected) in [
             ("the store has the list", listed, tiered(20), 60..600, Some(100), None),
             ("the list is gone", listed, tiered(20), 60..600, None, Some(20..60)),
@@ -641,12 +646,13 @@ mod tests {
 
     #[test]
     fn a_saved_start_deletes_no_record_of_a_later_epoch() {
-        let saved_start = SavedStart { leader_epoch: LeaderEpoch(3), offset: Offset(50), is_tiered: true };
+        let saved_start =
+            SavedStart { leader_epoch: LeaderEpoch(3), offset: Offset(50), tiering: TieringPhase::Active };
         let listed = |epoch| {
             let segments = Some(RemoteSegments { last_epoch: LeaderEpoch(epoch), ..RemoteSegments::default() });
-            RemoteLog { start: Offset(10), segments, ..RemoteLog::UNKNOWN }
+            RemoteLog { start: Offset(10), segments, ..RemoteLog::default() }.recovered()
         };
-        let applied = RemoteLog { start: Offset(50), saved_start, ..RemoteLog::UNKNOWN };
+        let applied = RemoteLog { start: Offset(50), ..RemoteLog::UNKNOWN };
         for (case, remote, local, list, expected) in [
             ("the later records follow the deleted ones", listed(3), history(0, 90, &[(1, 0), (8, 60)]), 60, 50),
             ("the log has reused offsets", RemoteLog::UNKNOWN, history(0, 90, &[(1, 0), (8, 40)]), 60, 40),

@@ -33,7 +33,7 @@ use crate::base::ids::Offset;
 use crate::base::mutants::Mutant;
 use crate::metadata::Image;
 use crate::metadata::remote::RemoteLog;
-use crate::metadata::saved_start::SavedStart;
+use crate::metadata::saved_start::{SavedStart, TieringPhase};
 
 impl PartitionInner {
     /// Returns the first offset that clients can read (T4). It can be above the local start, which follows it later.
@@ -52,6 +52,11 @@ impl PartitionInner {
     /// Returns whether the start moves only through the metadata (T4).
     pub(super) fn is_tiered(&self) -> bool {
         self.settings.tiering.is_enabled || self.remote.is_some()
+    }
+
+    /// Returns whether the start no longer moves through the metadata, although the store may still have records.
+    pub(super) fn has_left_tiering(&self) -> bool {
+        self.saved_start.tiering == TieringPhase::Ended && !self.is_tiered()
     }
 }
 
@@ -79,13 +84,12 @@ impl Partition {
     /// leader knows every upload that its predecessors have committed (T6).
     pub fn update_remote_log(self: &Arc<Self>, image: &Image) {
         let recorded = image.remote().log(self.topic, self.index);
-        let remote = recorded.filter(|log| !log.is_removed);
+        let remote = image.remote().live_log(self.topic, self.index);
         let assigned = image.topics().get(self.topic).and_then(|topic| topic.partition(self.index));
         {
             let mut state = self.lock();
-            state.was_tiered = recorded.is_some_and(|log| log.is_removed);
             if let Some(assigned) = assigned {
-                state.saved_start = state.saved_start.follow(&assigned.state, remote);
+                state.saved_start = state.saved_start.follow(&assigned.state, recorded);
             }
             if state.remote == remote {
                 return;

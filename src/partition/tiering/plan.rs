@@ -133,7 +133,7 @@ struct Expiry {
 impl Situation<'_> {
     pub fn plan(&self) -> Plan {
         // T6: the store may have a newer segment list, and until that is known, the remote log proves nothing.
-        if self.remote.is_some_and(|remote| remote.is_recovered) {
+        if self.remote.is_some_and(|remote| remote.is_recovered()) {
             return Plan {
                 start: self.committed_start().max(self.requested_start),
                 local_start: self.local_start,

@@ -35,7 +35,7 @@ pub(crate) enum RestartStep {
 /// Returns the next step that a replica must take before it leads, if any.
 pub(super) fn plan_leading(log: LocalLog, remote: RemoteLog) -> Option<RestartStep> {
     // Even a log that starts at offset 0 must wait. It may have missed records that only the store still has.
-    if remote.is_recovered {
+    if remote.is_recovered() {
         return Some(RestartStep::Adopt);
     }
 
@@ -142,7 +142,7 @@ mod tests {
             ("ends with the remote log", log(40, 100, 3), remote(0), None),
             ("wholly tiered", log(100, 100, 3), remote(0), None),
             ("only the tail", in_transaction(log(100, 120, 4)), remote(0), None),
-            ("recovered", log(0, 120, 3), RemoteLog { is_recovered: true, ..remote(0) }, Some(Adopt)),
+            ("recovered", log(0, 120, 3), remote(0).recovered(), Some(Adopt)),
             ("restored", reset_at(0), remote(0), Some(Reset(Offset(100)))),
             ("one record short", log(0, 99, 3), remote(0), Some(Reset(Offset(100)))),
             ("longer but diverged", log(0, 120, 2), remote(0), Some(Reset(Offset(0)))),

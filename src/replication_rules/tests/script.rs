@@ -538,7 +538,7 @@ fn policy(args: &Args<'_>) -> IsrPolicy {
 }
 
 fn watermarks(args: &Args<'_>) -> Watermarks {
-    Watermarks { high_watermark: Offset(args.value_or("hw", 0)), log_start: Offset(args.value_or("start", 0)) }
+    Watermarks::new(Offset(args.value_or("hw", 0)), Offset(args.value_or("start", 0)))
 }
 
 /// Parses `ack <stream> <end> [flushed=<end>] [start=0]`. Stream 21 belongs to broker 2.
@@ -616,6 +616,7 @@ fn follower_text(effect: &FollowerEffect) -> String {
         FollowerEffect::RestartAt { log_start } => format!("restart at {log_start}"),
         FollowerEffect::HighWatermark(offset) => format!("high watermark {offset}"),
         FollowerEffect::LogStart(offset) => format!("log start {offset}"),
+        FollowerEffect::SaveStart(start) => format!("save start {}", start.offset),
         FollowerEffect::Fault(fault) => format!("fault: {fault}"),
         FollowerEffect::Ack(ack) => {
             let LogOffsets { log_start, end, flushed_end } = ack.offsets;

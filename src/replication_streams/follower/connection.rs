@@ -244,7 +244,11 @@ impl Drop for LeaderConnection {
 
 fn append_records(stream: StreamId, partition: &Arc<Partition>, data: proto::Data) -> Result<(), DataFrameError> {
     let leader_epoch = LeaderEpoch(data.leader_epoch);
-    let marks = Watermarks { high_watermark: Offset(data.high_watermark), log_start: Offset(data.log_start) };
+    let marks = Watermarks {
+        high_watermark: Offset(data.high_watermark),
+        log_start: Offset(data.log_start),
+        saved_start: frames::decode_saved_start(data.saved_start),
+    };
     let batches = parse_batches(data.records, leader_epoch)?;
     let data = DataHeader { stream, leader_epoch, base_offset: Offset(data.base_offset) };
     Ok(partition.on_data(&data, marks, &batches)?)

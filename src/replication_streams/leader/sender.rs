@@ -331,6 +331,7 @@ impl FrameSender {
             base_offset: header.base_offset.0,
             high_watermark: header.marks.high_watermark.0,
             log_start: header.marks.log_start.0,
+            saved_start: frames::encode_saved_start(header.marks.saved_start),
             records: Bytes::new(),
             extra_credit,
         };

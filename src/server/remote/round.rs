@@ -173,7 +173,7 @@ impl Proposal {
     /// Proposes the new directory, unless lost metadata has had one. Nothing is written to that one, so the first round
     /// finds another's claim there, and the directory becomes foreign as after any recovery (T8).
     pub async fn propose(&self, broker: &Broker, access: &RemoteAccess) -> Result<(), HintedError> {
-        let is_recovered = broker.image().remote().logs().any(|(_, _, log)| log.is_recovered);
+        let is_recovered = broker.image().remote().logs().any(|(_, _, log)| log.is_recovered());
         let lost = if is_recovered {
             Box::pin(find_lost_directory(Arc::clone(access.store()), broker.cluster())).await?
         } else {

@@ -100,7 +100,7 @@ impl Planner {
         let mut jobs = Vec::new();
         for (topic, index, log) in logs {
             // After a recovery, the leader has yet to choose among the segment lists in the store.
-            let Some(version) = log.version.filter(|_| !log.is_recovered) else { continue };
+            let Some(version) = log.version.filter(|_| !log.is_recovered()) else { continue };
             let key = (topic, index);
             let earlier = oldest.get(&key).copied().filter(|list| list.version < version);
             let job = Job { key, version, list: log.segments.map(|segments| segments.list), earlier };

@@ -57,7 +57,7 @@ pub(super) async fn check_take(
     }
 
     // A new marker in an empty directory would end the leaders' search for the segment lists that they have lost.
-    if !owner.has_marker && image.remote().logs().any(|(_, _, log)| log.is_recovered) {
+    if !owner.has_marker && image.remote().logs().any(|(_, _, log)| log.is_recovered()) {
         let message = "the store has no marker, so the uploads that the recovered metadata lacks cannot be found";
         return Err(refuse(message, [URL_HINT, LOSS_HINT]));
     }
@@ -74,7 +74,7 @@ fn refuse(message: impl Into<String>, hints: [&str; 2]) -> OperationError {
 /// Returns the name of a partition that has remote records, but whose segment list is not in the store.
 async fn find_missing_list(bucket: &Bucket, image: &Image) -> Result<Option<String>, RemoteError> {
     let mut lists = Vec::new();
-    for (id, index, log) in image.remote().logs().filter(|(_, _, log)| log.has_records() && !log.is_recovered) {
+    for (id, index, log) in image.remote().logs().filter(|(_, _, log)| log.has_records() && !log.is_recovered()) {
         if let (Some(topic), Some(version), Some(segments)) = (image.topics().get(id), log.version, log.segments) {
             lists.push((Arc::clone(&topic.name), (id, index), version, segments.list));
         }
@@ -117,7 +117,7 @@ async fn find_newer_list(
             for index in chunk {
                 // The leader of a recovered log adopts the newest list by itself.
                 let log = image.remote().log(topic, *index).unwrap_or_default();
-                if !log.is_recovered {
+                if !log.is_recovered() {
                     let known = log.version.map_or(shared, |version| version.max(shared));
                     // A list that was dropped after a recovery can return, if the bucket was still being copied.
                     let dropped = log.version.filter(|_| log.segments.is_none());

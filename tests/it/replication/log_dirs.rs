@@ -594,7 +594,7 @@ fn a_follower_flushes_while_a_reassignment_adds_it() {
 
         let mut copied = batch(0, 1, 10);
         copied.assign(zero, leader_epoch);
-        let marks = Watermarks { high_watermark: Offset(1), log_start: zero };
+        let marks = Watermarks::new(Offset(1), zero);
         partition.on_data(&DataHeader { stream, leader_epoch, base_offset: zero }, marks, &[copied]).unwrap();
         let flushes = take_effects(&node).iter().any(|effect| matches!(effect, PartitionEffect::Flush(_)));
         assert_eq!(flushes, is_being_added);
@@ -741,7 +741,7 @@ fn a_follower_that_finds_no_file_descriptor_pauses_and_then_reopens_its_stream()
     let stream = StreamId(2);
     let open = |stream| partition.open(stream, Arc::new(AckCounter::default()));
     open(stream).expect("the replica is a follower");
-    let marks = Watermarks { high_watermark: Offset(7), log_start: Offset(7) };
+    let marks = Watermarks::new(Offset(7), Offset(7));
     partition.on_opened(stream, OpenResponse::Ok { high_watermark: Offset(7), log_start: Offset(7) }, Vec::new());
     let mut sent = batch(0, 1, 10);
     sent.assign(Offset(7), leader_epoch);

@@ -84,7 +84,8 @@ impl StoreChecker {
         if now >= self.next_replica_check {
             self.next_replica_check = now + REPLICA_CHECK_INTERVAL;
             let image = Arc::clone(&self.image);
-            for (topic, index, log) in image.remote().logs().filter(|(.., log)| !log.is_removed && !log.is_recovered) {
+            for (topic, index, log) in image.remote().logs().filter(|(.., log)| !log.is_removed && !log.is_recovered())
+            {
                 let key = (topic, index);
                 let checked = self.check_local_starts(key, brokers).and_then(|()| self.check_leader(key, log, brokers));
                 violations.extend(checked.err().map(|reason| format!("{}: {reason}; {log:?}", self.name(key))));
@@ -145,7 +146,7 @@ impl StoreChecker {
             let key = (topic, index);
             let observed = self.partitions.entry(key).or_default();
             observed.highest_end = observed.highest_end.max(log.end());
-            let Some(version) = log.version.filter(|_| !log.is_recovered) else { continue };
+            let Some(version) = log.version.filter(|_| !log.is_recovered()) else { continue };
             if observed.version.is_some_and(|(known, _)| known == version) {
                 continue;
             }
@@ -275,7 +276,7 @@ impl StoreChecker {
 
     fn check_deleted(&self, deleted: &[String]) -> Result<(), String> {
         let mut named = Vec::new();
-        for (topic, index, log) in self.image.remote().logs().filter(|(.., log)| !log.is_recovered) {
+        for (topic, index, log) in self.image.remote().logs().filter(|(.., log)| !log.is_recovered()) {
             if let Some((version, segments)) = log.version.zip(log.segments) {
                 named.push(("the metadata", (topic, index), version, segments.list));
             }
@@ -349,7 +350,7 @@ impl StoreChecker {
             }
         }
 
-        for (topic, index, log) in self.image.remote().logs().filter(|(.., log)| !log.is_recovered) {
+        for (topic, index, log) in self.image.remote().logs().filter(|(.., log)| !log.is_recovered()) {
             let key = (topic, index);
             let has_deleted_segment = log.segments.is_some_and(|segments| segments.first_end <= log.start);
             if has_deleted_segment && self.image.topics().get(topic).is_some() {

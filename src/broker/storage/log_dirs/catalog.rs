@@ -83,7 +83,7 @@ pub(super) struct SavedOffsets {
     pub recovery_point: Offset,
     pub high_watermark: Offset,
     pub cleaned_to: Offset,
-    /// The start of a tiered partition, which the log's own files do not show.
+    /// The start of a partition that is or was tiered, which the log's own files do not show.
     pub start: SavedStart,
     pub txn_indexes: TxnIndexCount,
 }

@@ -4,7 +4,7 @@
 //! cluster <identity>
 //! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash>
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
-//!     <high watermark> <cleaned to> <start> <its epoch> <tiered|local> <aborts in sealed segments>
+//!     <high watermark> <cleaned to> <start> <its epoch> <local|tiered|was-tiered> <aborts in sealed segments>
 //!     <aborts in the last segment> <origin> <end epoch>/<end offset>/<bytes> [start-unknown]
 //! crc <checksum>
 //! ```
@@ -18,7 +18,7 @@ use std::path::Path;
 use super::catalog::{DiskIndex, Entry, Place, SavedOffsets};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, LogState, Offset, PartitionIndex};
 use crate::log::{EndEstimate, LastShutdown, LogError, Manifest, TxnIndexCount};
-use crate::metadata::saved_start::SavedStart;
+use crate::metadata::saved_start::{SavedStart, TieringPhase};
 
 /// The word that a checkpoint stores for each kind of shutdown. The words are part of the file format.
 const SHUTDOWNS: [(LastShutdown, &str); 3] =
@@ -63,7 +63,7 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
 
     let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes } = entry.offsets;
     write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to}")?;
-    write!(text, " {} {} {}", start.offset, start.leader_epoch, if start.is_tiered { "tiered" } else { "local" })?;
+    write!(text, " {} {} {}", start.offset, start.leader_epoch, start.tiering.name())?;
     write!(text, " {} {}", txn_indexes.sealed, txn_indexes.in_last)?;
     match entry.origin {
         Some(origin) => write!(text, " {origin}")?,
@@ -127,7 +127,7 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     let offsets: Vec<Offset> = offsets.iter().map(|offset| offset.parse().ok().map(Offset)).collect::<Option<_>>()?;
     let [log_start, recovery_point, high_watermark, cleaned_to, start] = offsets[..] else { return None };
     let leader_epoch = LeaderEpoch(leader_epoch.parse().ok()?);
-    let start = SavedStart { leader_epoch, offset: start, is_tiered: *tier == "tiered" };
+    let start = SavedStart { leader_epoch, offset: start, tiering: TieringPhase::named(tier)? };
     let txn_indexes = TxnIndexCount { sealed: sealed.parse().ok()?, in_last: in_last.parse().ok()? };
     entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes };
     if *origin != "-" {
@@ -152,7 +152,7 @@ mod tests {
         let manifest = Manifest::unknown(TopicId(Uuid([7; 16])), PartitionIndex(3));
         let open = Entry::new(manifest, "crc".into(), 0, Place::Top);
         let offsets = SavedOffsets { recovery_point: Offset(8), high_watermark: Offset(7), ..SavedOffsets::default() };
-        let start = SavedStart { leader_epoch: LeaderEpoch(2), offset: Offset(3), is_tiered: true };
+        let start = SavedStart { leader_epoch: LeaderEpoch(2), offset: Offset(3), tiering: TieringPhase::Ended };
         let kept = Entry {
             offsets: SavedOffsets { start, ..offsets },
             is_start_unknown: true,

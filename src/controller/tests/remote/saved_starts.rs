@@ -8,13 +8,17 @@ use crate::base::ids::{LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionI
 use crate::controller::tests::world::World;
 use crate::controller::{AdoptStrays, Command, RejectionCode, RemoteAction};
 use crate::metadata::nodes::{LogReport, StrayTopic};
-use crate::metadata::remote::RemoteLog;
-use crate::metadata::saved_start::SavedStart;
+use crate::metadata::remote::{LogRecovery, RemoteLog};
+use crate::metadata::saved_start::{SavedStart, TieringPhase};
 
 const END: LogEnd = LogEnd { epoch: LeaderEpoch(0), offset: Offset(60) };
 
 fn tiered(leader_epoch: i32, offset: i64) -> SavedStart {
-    SavedStart { leader_epoch: LeaderEpoch(leader_epoch), offset: Offset(offset), is_tiered: true }
+    SavedStart { leader_epoch: LeaderEpoch(leader_epoch), offset: Offset(offset), tiering: TieringPhase::Active }
+}
+
+fn placeholder(saved_start: SavedStart) -> RemoteLog {
+    RemoteLog { recovery: Some(LogRecovery { saved_start, ..LogRecovery::default() }), ..RemoteLog::default() }
 }
 
 /// Reports both partitions of each topic.
@@ -46,30 +50,11 @@ fn the_latest_saved_start_counts_whichever_replica_has_it() {
         site.start(2);
         report(&mut site, 1, &[(orders, first)]);
         report(&mut site, 2, &[(orders, second)]);
-        assert_eq!(site.log(orders).unwrap().saved_start, expected, "{first:?} and {second:?}");
+        assert_eq!(site.log(orders).unwrap().recovery.unwrap().saved_start, expected, "{first:?} and {second:?}");
 
         // Only the leader can check whether the start applies to its records.
         site.apply(&site.change(orders, RemoteAction::Confirm));
         assert_eq!(site.log(orders), Some(log));
-    }
-}
-
-#[test]
-fn only_a_start_that_rests_on_the_saved_one_can_fall_to_that_of_an_adopted_list() {
-    for (start, expected) in [(50, 40), (45, 40), (55, 55)] {
-        let mut site = Site::new();
-        let orders = site.create("orders", &[]);
-        site.world.recover(&[]);
-        for node in [1, 2] {
-            site.start(node);
-            report(&mut site, node, &[(orders, tiered(3, 50))]);
-        }
-        site.apply(&site.change(orders, RemoteAction::AdvanceStart(Offset(start))));
-
-        let segments = Some(segments(70));
-        let adoption = RemoteAction::Commit { previous: None, version: site.new_id(), start: Offset(40), segments };
-        site.apply(&site.change(orders, adoption));
-        assert_eq!(site.log(orders).unwrap().start, Offset(expected));
     }
 }
 
@@ -82,39 +67,83 @@ fn a_replica_that_was_tiered_begins_a_search_even_if_no_broker_has_a_store() {
     site.start_with(1, |registration| registration.has_remote_store = false);
 
     let saved_start = tiered(0, 10);
-    report(&mut site, 1, &[(orders, saved_start), (plain, SavedStart { is_tiered: false, ..saved_start })]);
-    assert_eq!((site.log(orders), site.log(plain)), (Some(RemoteLog { saved_start, ..RemoteLog::UNKNOWN }), None));
+    report(&mut site, 1, &[(orders, saved_start), (plain, SavedStart { tiering: TieringPhase::Ended, ..saved_start })]);
+    assert_eq!((site.log(orders), site.log(plain)), (Some(placeholder(saved_start)), None));
 }
 
 #[test]
-fn only_a_new_order_to_give_up_remote_records_ends_the_search_and_only_after_the_election() {
+fn only_a_new_order_to_give_up_remote_records_skips_the_search() {
     let mut site = Site::new();
     let plain = site.create("plain", &[]);
     let earlier = site.create("earlier", &DISABLE);
-    let orders = site.create_uploaded("orders");
-    let log = site.log(orders);
     site.world.recover(&[]);
-    assert_eq!(site.set_topic("orders", &DISABLE), Err(RejectionCode::PolicyViolation));
-    assert!(site.world.image.configs().is_tiering_enabled(orders));
-
-    for node in [1, 2] {
-        site.start(node);
-        report(&mut site, node, &[plain, earlier, orders].map(|topic| (topic, SavedStart::NONE)));
-    }
     assert_eq!(site.set_topic("earlier", &[("retention.ms", "5")]), Ok(()));
-    assert_eq!(site.log(earlier), Some(RemoteLog::UNKNOWN));
     assert_eq!(site.set_topic("plain", &DISABLE), Ok(()));
-    assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
-    assert_eq!((site.log(plain), site.log(orders)), (None, log));
+    assert_eq!([earlier, plain].map(|topic| site.log(topic).unwrap().skips_store()), [false, true]);
+
+    site.world.recover(&[]);
+    assert_eq!(site.log(plain), Some(RemoteLog::UNKNOWN));
 }
 
 #[test]
-fn a_partition_without_brokers_does_not_prevent_giving_up_remote_records() {
+fn giving_up_remote_records_leaves_the_saved_start_for_the_leader_to_apply() {
+    for is_elected in [false, true] {
+        let mut site = Site::new();
+        let orders = site.create_uploaded("orders");
+        site.world.recover(&[]);
+        if !is_elected {
+            assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
+        }
+        for node in [1, 2] {
+            site.start(node);
+            report(&mut site, node, &[(orders, tiered(0, 30))]);
+        }
+        assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
+        let log = site.log(orders).unwrap();
+        assert_eq!(log.recovery.map(|it| (it.saved_start, it.skips_store)), Some((tiered(0, 30), true)));
+
+        // A search that had begun before the order must not switch tiering on again.
+        let (previous, segments) = (log.version, Some(segments(700)));
+        let adoption = RemoteAction::Commit { previous, version: site.new_id(), start: Offset(0), segments };
+        site.ignore(&site.change(orders, adoption));
+
+        site.apply(&site.change(orders, RemoteAction::AdvanceStart(Offset(30))));
+        site.apply(&site.change(orders, RemoteAction::Confirm));
+        assert_eq!(site.log(orders), Some(RemoteLog { start: Offset(30), ..log.confirmed() }));
+    }
+}
+
+#[test]
+fn a_placeholder_leaves_a_removed_log_if_the_store_may_have_records() {
     let mut site = Site::new();
-    let orders = site.create_uploaded("orders");
-    site.world.recover(&[NodeId(1), NodeId(2)]);
+    let [plain, skipped, known] = ["plain", "skipped", "known"].map(|name| site.create(name, &[]));
+    site.world.recover(&[]);
+    assert_eq!(site.set_topic("skipped", &DISABLE), Ok(()));
+    for node in [1, 2] {
+        site.start(node);
+        report(&mut site, node, &[(plain, SavedStart::NONE), (skipped, SavedStart::NONE), (known, tiered(0, 0))]);
+    }
+
+    assert_eq!(site.set_topic("skipped", &[("remote.storage.enable", "true")]), Err(RejectionCode::InvalidConfig));
+
+    // Only an operator's order gives the log a version, which lets the keeper delete the earlier objects.
+    for (topic, expected) in [(plain, None), (skipped, Some((true, true))), (known, Some((true, false)))] {
+        site.apply(&site.change(topic, RemoteAction::Confirm));
+        assert_eq!(site.log(topic).map(|log| (log.is_removed, log.version.is_some())), expected);
+    }
+}
+
+#[test]
+fn an_order_to_give_up_remote_records_also_covers_a_search_that_a_later_report_begins() {
+    let mut site = Site { world: World::with_nodes(2) };
+    let orders = site.create("orders", &[]);
+    site.world.recover(&[]);
     assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
-    assert!(site.log(orders).is_some_and(|log| !log.is_recovered));
+
+    site.start_with(1, |registration| registration.has_remote_store = false);
+    report(&mut site, 1, &[(orders, tiered(0, 10))]);
+    let recovery = site.log(orders).unwrap().recovery.unwrap();
+    assert_eq!((recovery.saved_start, recovery.skips_store), (tiered(0, 10), true));
 }
 
 #[test]
@@ -136,7 +165,7 @@ fn an_adopted_partition_gets_the_latest_start_of_its_strays() {
     let adoption =
         AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false, partitions: Some(3) };
     site.world.run_ok(Command::AdoptStrays(adoption));
-    let expected = RemoteLog { saved_start: tiered(7, 30), ..RemoteLog::UNKNOWN };
+    let expected = placeholder(tiered(7, 30));
     assert_eq!(site.world.image.remote().log(topic, index), Some(expected));
 
     let state = site.world.image.topics().get(topic).unwrap().partition(index).unwrap().state;

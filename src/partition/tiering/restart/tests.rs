@@ -82,7 +82,7 @@ impl Replica {
         replica.open().unwrap();
         replica.accept(Offset(0));
         let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset: Offset(0) };
-        let marks = Watermarks { high_watermark: Offset(0), log_start: Offset(0) };
+        let marks = Watermarks::new(Offset(0), Offset(0));
         replica.partition.on_data(&header, marks, &batches).unwrap();
         replica.partition.flush(|_| {}).unwrap();
         replica
@@ -247,7 +247,7 @@ fn replica_without_snapshots(count: i32) -> Replica {
         tail.assign(base_offset, TAIL_EPOCH);
         replica.partition.lock().log.roll(WallMillis(0)).unwrap();
         let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset };
-        let marks = Watermarks { high_watermark: base_offset.plus(1), log_start: REMOTE_END };
+        let marks = Watermarks::new(base_offset.plus(1), REMOTE_END);
         replica.partition.on_data(&header, marks, &[tail]).unwrap();
     }
     replica.partition.lock().log.remove_snapshots(|_| true).unwrap();
@@ -280,7 +280,7 @@ fn a_crash_before_the_local_start_is_checkpointed_does_not_look_like_a_divergenc
     let mut tail = batch(PRODUCER, 4);
     tail.assign(REMOTE_END, REMOTE_EPOCH);
     let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset: REMOTE_END };
-    let marks = Watermarks { high_watermark: Offset(5), log_start: REMOTE_END };
+    let marks = Watermarks::new(Offset(5), REMOTE_END);
     replica.partition.on_data(&header, marks, &[tail]).unwrap();
     replica.partition.lock().log.store_epochs();
     replica.partition.flush(|_| {}).unwrap();
@@ -347,7 +347,7 @@ fn a_restore_indexes_the_abort_of_a_transaction_that_began_in_the_store() {
         }
         let mut replica = replica_without_snapshots(1);
         let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset: Offset(5) };
-        let marks = Watermarks { high_watermark: Offset(5), log_start: REMOTE_END };
+        let marks = Watermarks::new(Offset(5), REMOTE_END);
         replica.partition.on_data(&header, marks, &tail).unwrap();
         replica.partition.lock().log.remove_snapshots(|_| true).unwrap();
         replica.partition.flush(|_| {}).unwrap();
@@ -390,7 +390,7 @@ fn a_replica_needs_no_store_once_its_remote_records_are_given_up() {
 #[test]
 fn the_epoch_file_has_the_start_once_the_remote_log_is_removed() {
     let replica = Replica::with_records(REMOTE_EPOCH, batches(PRODUCER, 4));
-    replica.partition.on_watermarks(STREAM, Watermarks { high_watermark: REMOTE_END, log_start: Offset(2) });
+    replica.partition.on_watermarks(STREAM, Watermarks::new(REMOTE_END, Offset(2)));
     replica.partition.update_remote_log(&Image::default());
     replica.partition.enforce_retention().unwrap();
 
@@ -404,7 +404,7 @@ fn a_leader_that_lacks_records_after_the_remote_end_makes_way_for_a_follower_tha
     for (follower_start, is_damaged) in [(Offset(0), true), (Offset(6), false)] {
         let replica = Replica::with_records(REMOTE_EPOCH, batches(PRODUCER, 8));
         let partition = &replica.partition;
-        partition.on_watermarks(STREAM, Watermarks { high_watermark: Offset(8), log_start: Offset(6) });
+        partition.on_watermarks(STREAM, Watermarks::new(Offset(8), Offset(6)));
         partition.lock().settings.tiering.is_enabled = true;
         let status = BrokerStatus { broker_epoch: BrokerEpoch(1), active: true, disk_full: false };
         let assignment = LeaderAssignment {
@@ -520,7 +520,7 @@ fn a_follower_at_the_local_start_of_its_leader_keeps_only_a_log_that_it_can_trus
 fn a_wholly_tiered_replica_needs_no_store_after_a_power_loss() {
     for seed in 0..16 {
         let mut replica = Replica::with_records(REMOTE_EPOCH, batches(PRODUCER, 4));
-        replica.partition.on_watermarks(STREAM, Watermarks { high_watermark: REMOTE_END, log_start: REMOTE_END });
+        replica.partition.on_watermarks(STREAM, Watermarks::new(REMOTE_END, REMOTE_END));
         replica.checkpointed_start = REMOTE_END;
 
         // Without maintenance, the records stay in the active segment, and there is no snapshot.

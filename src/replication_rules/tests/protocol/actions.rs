@@ -230,7 +230,9 @@ impl World {
                         stream.to_leader.insert(index, ToLeader::Ack(ack));
                     }
                 }
-                FollowerEffect::RestartAt { .. } | FollowerEffect::LogStart(_) => panic!("unexpected log start"),
+                FollowerEffect::RestartAt { .. } | FollowerEffect::LogStart(_) | FollowerEffect::SaveStart(_) => {
+                    panic!("unexpected log start")
+                }
                 FollowerEffect::WarnCommittedTruncated { .. } => panic!("broker {id} truncated committed records"),
                 FollowerEffect::Fault(fault) => panic!("broker {id}: {fault}"),
             }

@@ -52,7 +52,7 @@ impl World {
         if leader.leader_epoch() != leader_epoch {
             return;
         }
-        let watermarks = Watermarks { high_watermark: leader.high_watermark(), log_start: Offset(0) };
+        let watermarks = Watermarks::new(leader.high_watermark(), Offset(0));
         let entries: Vec<_> = broker.log.entries.iter().skip(from.0 as usize).take(count).copied().collect();
         if entries.is_empty() {
             stream.to_follower.push_back(ToFollower::Watermarks(watermarks));

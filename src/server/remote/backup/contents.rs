@@ -239,7 +239,7 @@ impl Catalog {
             // A topic whose tiering was switched off is giving up its remote records.
             let is_tiered = backed_up.is_tiered();
             for (index, log) in image.remote().logs_of(topic.id).filter(|(_, log)| is_tiered && !log.is_removed) {
-                if log.is_recovered {
+                if log.is_recovered() {
                     let name = &topic.name;
                     let message = format!("no leader of {name}-{index} has checked the store since the recovery");
                     return Err(HintedError::new(message).with_hint("run `dohle status`"));

@@ -62,7 +62,7 @@ impl History {
 
         // Recovered metadata can name a list that was deleted long ago.
         let last = std::mem::replace(&mut self.last, remote.clone());
-        for (key, log) in remote.logs_set_since(&last).filter(|(_, log)| !log.is_recovered) {
+        for (key, log) in remote.logs_set_since(&last).filter(|(_, log)| !log.is_recovered()) {
             let log = BackedUpLog::from(log);
             if let Some(list) = log.list.filter(|_| self.lists.len() < MAX_SEEN_LISTS) {
                 self.lists.entry((key, list.version)).or_insert((image.applied(), log));

@@ -43,12 +43,18 @@ fn restore_and_restart(cluster: &mut Cluster, backup: &str) {
     cluster.restart(1);
 }
 
-/// Tiers the topic, restores the backup, and checks that no record is hidden even for a moment.
-fn tier_and_restore(cluster: &mut Cluster, backup: &str) {
+/// Switches tiering on for the plain topic. Returns when all of its `batches` but the tail are only in the store.
+fn tier(cluster: &Cluster, batches: usize) -> Topic {
     wait_for_output(cluster, 1, &format!("topic alter {JOBS} --config remote.storage.enable=true"), 0, "");
     let mut topic = Topic::new(cluster, JOBS);
-    topic.append(3);
+    topic.append(batches);
     topic.wait_until_tiered();
+    topic
+}
+
+/// Tiers the topic, restores the backup, and checks that no record is hidden even for a moment.
+fn tier_and_restore(cluster: &mut Cluster, backup: &str) {
+    let topic = tier(cluster, 3);
     cluster.stop(1);
     restore_and_restart(cluster, backup);
     topic.assert_readable(0..topic.end());
@@ -85,10 +91,7 @@ fn a_recovery_that_lacks_the_url_of_the_store_hides_no_remote_record() {
     cluster.stop(1);
     cluster.configure(1, &[&url]);
     cluster.restart(1);
-    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} --config remote.storage.enable=true"), 0, "");
-    let mut topic = Topic::new(&cluster, JOBS);
-    topic.append(3);
-    topic.wait_until_tiered();
+    let topic = tier(&cluster, 3);
 
     // The operator restores the configuration of that time too.
     cluster.stop(1);
@@ -103,37 +106,44 @@ fn a_recovery_that_lacks_the_url_of_the_store_hides_no_remote_record() {
     topic.wait_for_start(0);
 }
 
+/// Restores a backup on the first of three stopped nodes, whose quorum is lost. Starts only that node.
+fn restore_quorum(cluster: &mut Cluster, backup: &str) {
+    (1..=3).for_each(|node| fs::remove_dir_all(cluster.data_directory(node).join("metadata")).unwrap());
+    restore_and_restart(cluster, backup);
+}
+
 /// Deletes the first five records while node 2 is away, and restores a backup in which that node leads.
-fn trim_and_restore(mut cluster: Cluster, topic: &Topic) {
-    let backup = back_up(&cluster, "backup");
+fn trim_and_restore(cluster: &mut Cluster) {
+    let backup = back_up(cluster, "backup");
 
     // The logs stay equally long, so the recovery prefers node 2.
     cluster.stop(2);
-    trim(&cluster, JOBS, 5);
+    trim(cluster, JOBS, 5);
     [1, 3].into_iter().for_each(|node| cluster.kill(node));
-    (1..=3).for_each(|node| fs::remove_dir_all(cluster.data_directory(node).join("metadata")).unwrap());
-    restore_and_restart(&mut cluster, &backup);
-    (2..=3).for_each(|node| cluster.restart(node));
-    topic.wait_for_start(5);
+    restore_quorum(cluster, &backup);
 }
 
 #[test]
 fn a_deletion_of_remote_records_survives_a_recovery_whose_leader_has_missed_it() {
     let store = Store::new();
-    let cluster = start_three_nodes(&store, &[2, 1]);
+    let mut cluster = start_three_nodes(&store, &[2, 1]);
     let mut topic = Topic::new(&cluster, JOBS);
     topic.append(4);
     topic.wait_until_tiered();
-    trim_and_restore(cluster, &topic);
+    trim_and_restore(&mut cluster);
+    (2..=3).for_each(|node| cluster.restart(node));
+    topic.wait_for_start(5);
 }
 
 #[test]
 fn a_deletion_before_the_first_upload_survives_a_recovery_whose_leader_has_missed_it() {
     let store = Store::new();
-    let cluster = start_three_nodes(&store, &[2, 1]);
+    let mut cluster = start_three_nodes(&store, &[2, 1]);
     let mut topic = Topic::new(&cluster, JOBS);
     topic.append(1);
-    trim_and_restore(cluster, &topic);
+    trim_and_restore(&mut cluster);
+    (2..=3).for_each(|node| cluster.restart(node));
+    topic.wait_for_start(5);
 }
 
 #[test]
@@ -156,15 +166,97 @@ fn a_deletion_after_tiering_was_switched_off_survives_a_recovery() {
 }
 
 #[test]
+fn a_deletion_survives_if_the_store_is_given_up_before_a_leader_has_applied_it() {
+    let store = Store::new();
+    let mut cluster = start_three_nodes(&store, &[2, 1]);
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(1);
+    store.take_away();
+    trim_and_restore(&mut cluster);
+
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
+    (2..=3).for_each(|node| cluster.restart(node));
+    topic.wait_for_start(5);
+}
+
+#[test]
+fn a_follower_saves_a_deletion_after_tiering_was_switched_off() {
+    let store = Store::new();
+    let mut cluster = start_three_nodes(&store, &[2, 1]);
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(3);
+    topic.wait_until_tiered();
+    let backup = back_up(&cluster, "backup");
+
+    store.take_away();
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
+    topic.wait_for_start(topic.tail());
+    trim(&cluster, JOBS, topic.tail() + 5);
+    cluster.stop(1);
+    (2..=3).for_each(|node| cluster.kill(node));
+    fs::remove_file(cluster.partition_dir(2, "jobs-0").with_file_name("checkpoint")).unwrap();
+
+    store.bring_back();
+    restore_quorum(&mut cluster, &backup);
+    (2..=3).for_each(|node| cluster.restart(node));
+    topic.wait_for_start(topic.tail() + 5);
+}
+
+#[test]
+fn records_that_were_given_up_after_a_recovery_do_not_return_when_tiering_is_switched_on() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    wait_for_status(&cluster, "the cluster has a directory", |status| status["ownership"] == "sole");
+    let backup = back_up_plain_topic(&cluster);
+    let mut topic = tier(&cluster, 3);
+    let start = topic.tail();
+
+    // The leader is still waiting for its lists during the claim, so the takeover does not reject them.
+    cluster.stop(1);
+    let lists = store.list_with("list");
+    lists.iter().for_each(|list| fs::rename(list, list.with_extension("aside")).unwrap());
+    restore_and_restart(&mut cluster, &backup);
+    wait_for_adoption_request(&cluster, "has the records from offset 0 to 20");
+    claim(&cluster, "remote claim --yes");
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
+    topic.wait_for_start(start);
+
+    lists.iter().for_each(|list| fs::rename(list.with_extension("aside"), list).unwrap());
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} --config remote.storage.enable=true"), 0, "");
+    topic.append(1);
+    topic.wait_until_tiered();
+    topic.wait_for_start(start);
+}
+
+#[test]
+fn deleting_records_that_were_given_up_keeps_a_recovery_from_finding_them() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    let backup = back_up_plain_topic(&cluster);
+    let topic = tier(&cluster, 3);
+    cluster.stop(1);
+
+    store.take_away();
+    restore_and_restart(&mut cluster, &backup);
+    wait_for_waiting_leader(&cluster);
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
+    topic.wait_for_start(topic.tail());
+
+    // The response has the start as its low watermark, so it reports all earlier records as deleted.
+    trim(&cluster, JOBS, 5);
+    cluster.kill(1);
+    store.bring_back();
+    restore_and_restart(&mut cluster, &backup);
+    topic.wait_for_start(topic.tail());
+}
+
+#[test]
 fn deleted_records_stay_deleted_after_older_metadata_is_restored() {
     let store = Store::new();
     let mut cluster = store.start_node(&[]);
     wait_for_status(&cluster, "the cluster has a directory", |status| status["ownership"] == "sole");
     let backup = back_up_plain_topic(&cluster);
-    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} --config remote.storage.enable=true"), 0, "");
-    let mut topic = Topic::new(&cluster, JOBS);
-    topic.append(4);
-    topic.wait_until_tiered();
+    let topic = tier(&cluster, 4);
 
     // The first trim makes the leader write a shorter list. The second is inside a segment, so no list records it.
     trim(&cluster, JOBS, 10);
@@ -190,10 +282,7 @@ fn a_recovery_gives_up_no_record_while_the_bucket_is_incomplete() {
     let store = Store::new();
     let mut cluster = store.start_node(&[]);
     let before_tiering = back_up_plain_topic(&cluster);
-    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} --config remote.storage.enable=true"), 0, "");
-    let mut topic = Topic::new(&cluster, JOBS);
-    topic.append(3);
-    topic.wait_until_tiered();
+    let topic = tier(&cluster, 3);
     let after_uploads = back_up(&cluster, "later-backup");
 
     for backup in [after_uploads, before_tiering] {
