@@ -25,6 +25,7 @@ use crate::metadata::codec::{
     encode_strays,
 };
 use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
+use crate::metadata::remote_codec::{decode_saved_starts, encode_saved_starts};
 use bytes::Bytes;
 use proto::restore_topic::Condition;
 use proto::submit_reply::Result as Kind;
@@ -69,6 +70,9 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         }
         Command::ReportStrays { node, epoch, strays } => {
             Request::ReportStrays(encode_report(*node, *epoch, encode_strays(strays)))
+        }
+        Command::ReportSavedStarts { node, epoch, saved_starts } => {
+            Request::ReportSavedStarts(encode_report(*node, *epoch, encode_saved_starts(saved_starts)))
         }
         Command::AdoptStrays(it) => Request::AdoptStrays(encode_adopt_strays(it)),
         Command::PurgeStrays { topic } => Request::PurgeStrays(proto::PurgeStrays { topic_id: id(topic.0) }),
@@ -157,6 +161,10 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::ReportStrays(it) => {
             let strays = decode_strays(it.topics)?.into();
             Command::ReportStrays { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), strays }
+        }
+        Request::ReportSavedStarts(it) => {
+            let saved_starts = decode_saved_starts(&it.topics)?.into();
+            Command::ReportSavedStarts { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), saved_starts }
         }
         Request::AdoptStrays(it) => {
             let configs = decode_settings(it.configs);

@@ -180,6 +180,7 @@ impl CommandSize {
             | Command::ReportSchemaRegistry { .. }
             | Command::ReportLogs { .. }
             | Command::ReportStrays { .. }
+            | Command::ReportSavedStarts { .. }
             | Command::AlterPartitions(_)
             | Command::AllocateProducerIds { .. } => {}
         }

@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::draft::Draft;
-use super::{Rejection, RejectionCode, mirror_guards, schema_registry, topics};
+use super::{Rejection, RejectionCode, mirror_guards, remote_recovery, schema_registry, topics};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::ledger::{Ledger, Usage};
@@ -247,6 +247,7 @@ pub(super) fn restore(
         draft.record(MetadataRecord::ForeignEpochsSet { topic, epochs: foreign });
     }
     mirror_guards::review_restored(draft, topic, name);
+    remote_recovery::record_awaited_starts(draft);
     schema_registry::review_restored(draft, topic);
     check_complete_copies(draft.image(), &deleted, &lost)?;
     if replaced.is_some() {

@@ -16,7 +16,7 @@
 
 use super::draft::{Changes, Draft};
 use super::election_rule::{self, Basis, Contest, Replica, Unclean, Verdict};
-use super::{PartitionOutcome, Rejection, RejectionCode, remote_recovery};
+use super::{PartitionOutcome, Rejection, RejectionCode};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
@@ -404,16 +404,6 @@ pub(super) fn report_logs(
         return Ok(());
     }
     draft.record(MetadataRecord::NodeLogReports { node, log_reports: Arc::clone(log_reports) });
-
-    // A late report does not count, because the leader may have finished its search.
-    let image = draft.image();
-    let awaits_recovery = |(topic, index): &(TopicId, PartitionIndex)| {
-        image.topics().get(*topic).and_then(|it| it.partition(*index)).is_some_and(|it| it.state.awaits_recovery)
-    };
-    let awaited = log_reports.iter().filter(|(key, _)| awaits_recovery(key));
-    let starts: Vec<_> = awaited.map(|(key, report)| (*key, report.saved_start)).collect();
-    remote_recovery::record_saved_starts(draft, starts);
-
     retry_leaderless(draft, node);
     Ok(())
 }

@@ -171,6 +171,7 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         | Command::ReportSchemaRegistry { .. }
         | Command::ReportLogs { .. }
         | Command::ReportStrays { .. }
+        | Command::ReportSavedStarts { .. }
         | Command::AllocateProducerIds { .. } => true,
     }
 }

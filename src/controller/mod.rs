@@ -113,6 +113,7 @@ use crate::metadata::acls::Acl;
 use crate::metadata::mirrors::MirrorSpec;
 use crate::metadata::nodes::{LogReports, Strays};
 use crate::metadata::remote::{Claim, Ownership, RemoteLog};
+use crate::metadata::saved_start::SavedStarts;
 use crate::metadata::{Image, MetadataRecord};
 use draft::Draft;
 
@@ -194,6 +195,12 @@ pub enum Command {
         node: NodeId,
         epoch: BrokerEpoch,
         strays: Arc<Strays>,
+    },
+    /// Reports the starts that a node has saved and the metadata may lack. Replaces the node's previous report.
+    ReportSavedStarts {
+        node: NodeId,
+        epoch: BrokerEpoch,
+        saved_starts: Arc<SavedStarts>,
     },
     AdoptStrays(AdoptStrays),
     PurgeStrays {
@@ -476,6 +483,9 @@ fn dispatch_after_bootstrap(draft: &mut Draft<'_>, command: &Command) -> Result<
         }
         Command::ReportStrays { node, epoch, strays } => {
             strays::report(draft, *node, *epoch, strays).map(|()| Reply::Done)
+        }
+        Command::ReportSavedStarts { node, epoch, saved_starts } => {
+            remote_recovery::report_saved_starts(draft, *node, *epoch, saved_starts).map(|()| Reply::Done)
         }
         Command::AdoptStrays(request) => strays::adopt(draft, request).map(|()| Reply::Done),
         Command::PurgeStrays { topic } => strays::purge(draft, *topic).map(|()| Reply::Done),

@@ -25,6 +25,7 @@ impl Command {
             | Self::ShutDown { .. }
             | Self::ReportHealth(_)
             | Self::ReportLogDirs(_)
+            | Self::ReportSavedStarts { .. }
             | Self::ReportLogs { .. } => Priority::Failover,
 
             Self::AllocateNodeId { .. }

@@ -45,7 +45,10 @@ pub enum RemoteAction {
     /// Raises the start. Creates the remote log if there is none, or revives a removed one without its segments.
     AdvanceStart(Offset),
     /// Reports that a recovered log has the saved start, and that there is no newer segment list to adopt.
-    Confirm,
+    Confirm {
+        /// Whether the store has a newer list that the leader has chosen not to adopt.
+        has_declined_list: bool,
+    },
     /// Gives up the remote records of a topic that no longer has `remote.storage.enable=true`.
     Remove { previous: Option<UploadId>, version: UploadId },
 }
@@ -140,7 +143,9 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
             let recovery = old.recovery.filter(|_| is_live);
             Some(RemoteLog { start: start.max(old.start), is_removed: false, recovery, ..old })
         }
-        RemoteAction::Confirm => current.and_then(|log| confirm(log, conditions.index)),
+        RemoteAction::Confirm { has_declined_list } => {
+            current.and_then(|log| confirm(log, has_declined_list, conditions.index))
+        }
         RemoteAction::Remove { previous, version } => {
             // A recovered log may not know its newest list, whose objects the removal would order deleted.
             let is_accepted = !conditions.is_enabled && !old.is_recovered() && follows(previous, version);
@@ -150,7 +155,7 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
 }
 
 /// Returns what remains of a log for which no newer segment list will be adopted, from `index` on.
-fn confirm(log: RemoteLog, index: MetadataIndex) -> Option<RemoteLog> {
+fn confirm(log: RemoteLog, has_declined_list: bool, index: MetadataIndex) -> Option<RemoteLog> {
     if !log.is_placeholder() {
         return Some(log.confirmed());
     }
@@ -160,9 +165,10 @@ fn confirm(log: RemoteLog, index: MetadataIndex) -> Option<RemoteLog> {
         return Some(RemoteLog::removed(Some(UploadId { index, nonce: 0 })));
     }
 
-    // A removed log makes every replica save deletions, even one that is added later.
+    // A removed log keeps the first upload from adopting a list. It also makes every replica save deletions, even one
+    // that is added later.
     let was_tiered = log.recovery.is_some_and(|recovery| recovery.saved_start != SavedStart::NONE);
-    (was_tiered || log.version.is_some()).then(|| RemoteLog::removed(log.version))
+    (was_tiered || has_declined_list || log.version.is_some()).then(|| RemoteLog::removed(log.version))
 }
 
 /// Makes the leaders of the partitions from `first` on look for remote records that only lost metadata has known.
@@ -261,8 +267,10 @@ fn check_restored_log(draft: &Draft<'_>, index: PartitionIndex, log: &RemoteLog)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use RemoteAction::{AdvanceStart, Confirm};
+    use RemoteAction::AdvanceStart;
 
+    const CONFIRM: RemoteAction = RemoteAction::Confirm { has_declined_list: false };
+    const DECLINE: RemoteAction = RemoteAction::Confirm { has_declined_list: true };
     const ENABLED: Conditions =
         Conditions { is_enabled: true, ownership: Some(Ownership::Sole), index: MetadataIndex(9) };
     const DISABLED: Conditions = Conditions { is_enabled: false, ..ENABLED };
@@ -317,10 +325,11 @@ mod tests {
             (Some(raised(log(3, 10, 50), 20)), commit(3, 4, 5, 60), FOREIGN, Some(log(4, 10, 60))),
             (Some(raised(log(3, 10, 50), 20).recovered()), commit(3, 4, 15, 60), FOREIGN, Some(log(4, 15, 60))),
             (Some(removed(3).recovered()), AdvanceStart(Offset(7)), ENABLED, Some(log(3, 7, 0))),
-            (live.map(RemoteLog::recovered), Confirm, FOREIGN, live),
-            (Some(RemoteLog::UNKNOWN), Confirm, ENABLED, None),
-            (Some(RemoteLog::UNKNOWN), Confirm, DISABLED, None),
-            (Some(log(3, 0, 0).recovered()), Confirm, DISABLED, Some(removed(3))),
+            (live.map(RemoteLog::recovered), CONFIRM, FOREIGN, live),
+            (Some(RemoteLog::UNKNOWN), CONFIRM, ENABLED, None),
+            (Some(RemoteLog::UNKNOWN), CONFIRM, DISABLED, None),
+            (Some(RemoteLog::UNKNOWN), DECLINE, DISABLED, Some(RemoteLog::removed(None))),
+            (Some(log(3, 0, 0).recovered()), CONFIRM, DISABLED, Some(removed(3))),
             (live, remove(3, 4), DISABLED, Some(removed(4))),
             (Some(log(0, 7, 0)), remove(0, 4), DISABLED, Some(removed(4))),
         ];
@@ -350,7 +359,7 @@ mod tests {
             ("tiering is off", None, AdvanceStart(Offset(7)), DISABLED),
             ("tiering is off", Some(removed(3)), AdvanceStart(Offset(7)), DISABLED),
             ("the start would fall", live, AdvanceStart(Offset(9)), ENABLED),
-            ("there is no log", None, Confirm, ENABLED),
+            ("there is no log", None, CONFIRM, ENABLED),
             ("there is no log", None, remove(0, 4), DISABLED),
             ("tiering is on again", live, remove(3, 4), ENABLED),
             ("an upload has won", live, remove(2, 4), DISABLED),

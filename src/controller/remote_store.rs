@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::draft::Draft;
-use super::{Rejection, RejectionCode};
+use super::{Rejection, RejectionCode, remote_recovery};
 use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use crate::metadata::MetadataRecord;
 use crate::metadata::nodes::{Node, Registration};
@@ -154,10 +154,9 @@ pub(super) fn expect_lost_store(draft: &mut Draft<'_>, node: NodeId) {
     for topic in image.topics().iter() {
         let mut logs = image.unknown_remote_logs(topic.id, PartitionIndex(0));
         logs.retain(|(index, _)| topic.partition(*index).is_some_and(|it| it.state.awaits_recovery));
-        if !logs.is_empty() {
-            draft.record(MetadataRecord::Remote(RemoteRecord::LogsChanged { topic: topic.id, logs }));
-        }
+        draft.record_remote_logs(topic.id, logs);
     }
+    remote_recovery::record_awaited_starts(draft);
 }
 
 /// Returns the sender of the command, and the brokers that have a session. Some of those may have just stopped.

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::configs::to_topic_setting;
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, elections, nodes, remote, remote_guards, remote_recovery, topics};
-use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::config::internal_topics::{InternalTopic, TRANSACTION_STATE};
 use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
 use crate::metadata::nodes::{StrayTopic, Strays};
@@ -71,9 +71,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     }
     let existing = image.topics().get(topic);
     let first = PartitionIndex(existing.map_or(0, Topic::partition_count) as i32);
-    let mut partitions = build_partitions(&holders, first)?;
-    let saved = holders.iter().flat_map(|(_, stray)| stray.saved_starts.range(first..));
-    let starts: Vec<_> = saved.map(|(index, start)| ((topic, *index), *start)).collect();
+    let mut partitions = build_partitions(image, topic, &holders, first)?;
     if !partitions.is_empty() && !request.allow_deleted_records {
         check_starts(&holders)?;
     }
@@ -104,7 +102,9 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     // The settings of an existing topic may be older than these logs, and the request cannot correct them.
     if first.0 > 0 || draft.image().configs().is_tiering_enabled(topic) {
         remote::expect_lost_logs(draft, topic, first);
-        remote_recovery::record_saved_starts(draft, starts);
+        remote_recovery::record_saved_starts(draft, |image, id, index| {
+            id == topic && index >= first && image.topics().get(id).is_some_and(|it| it.partition(index).is_some())
+        });
     }
     super::schema_registry::configure_topic(draft);
     Ok(())
@@ -228,7 +228,12 @@ fn find_holders(image: &Image, topic: TopicId) -> Result<Vec<(NodeId, &StrayTopi
 
 /// Builds partitions, from index `first` on, for logs that the cluster metadata does not list. Each partition's most
 /// complete replica becomes its leader, with a leader epoch higher than every epoch in the partition's logs.
-fn build_partitions(holders: &[(NodeId, &StrayTopic)], first: PartitionIndex) -> Result<Vec<Partition>, Rejection> {
+fn build_partitions(
+    image: &Image,
+    topic: TopicId,
+    holders: &[(NodeId, &StrayTopic)],
+    first: PartitionIndex,
+) -> Result<Vec<Partition>, Rejection> {
     let mut replicas: BTreeMap<PartitionIndex, Candidates> = BTreeMap::new();
     for (node, stray) in holders {
         for (index, end) in stray.partitions.range(first..) {
@@ -244,8 +249,8 @@ fn build_partitions(holders: &[(NodeId, &StrayTopic)], first: PartitionIndex) ->
         let (Reverse((best, _)), leader) = replicas[0];
 
         // A saved start can have a later epoch than any record, and must not apply to the records that follow.
-        let saved = holders.iter().filter_map(|(_, stray)| stray.saved_starts.get(&index));
-        let leader_epoch = saved.map(|start| start.leader_epoch).fold(best.epoch, LeaderEpoch::max).next();
+        let saved = remote_recovery::find_saved_start(image, topic, index);
+        let leader_epoch = saved.map_or(best.epoch, |start| start.leader_epoch.max(best.epoch)).next();
         let state = PartitionState {
             isr: ReplicaSet::at(0),
             leader: Some(leader),

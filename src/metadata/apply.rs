@@ -110,6 +110,9 @@ impl Image {
                 self.change_node(*node, |it| it.has_schema_registry = *is_enabled)
             }
             MetadataRecord::NodeStrays { node, strays } => self.change_node(*node, |it| it.strays = Arc::clone(strays)),
+            MetadataRecord::NodeSavedStarts { node, saved_starts } => {
+                self.change_node(*node, |it| it.saved_starts = Arc::clone(saved_starts))
+            }
             MetadataRecord::NodeLogReports { node, log_reports } => {
                 self.change_node(*node, |it| it.log_reports = Arc::clone(log_reports))
             }
@@ -207,7 +210,6 @@ impl Image {
         let registration = registration.clone();
         let state = NodeState::Fenced;
         let strays = before.map(|it| Arc::clone(&it.strays)).unwrap_or_default();
-        let log_reports = Arc::default();
         self.put_node(Node {
             id,
             epoch,
@@ -223,7 +225,8 @@ impl Image {
             is_cordoned: before.is_some_and(|it| it.is_cordoned),
             has_schema_registry: before.is_some_and(|it| it.has_schema_registry),
             strays,
-            log_reports,
+            log_reports: Arc::default(),
+            saved_starts: Arc::default(),
         });
         self.remove_remote_reader(id);
         Ok(())

@@ -17,7 +17,7 @@ use super::mirror_codec::{decode_mirror_record, encode_mirror_record};
 use super::nodes::{BootKind, BrokerEndpoint, LogReport, LogReports, Registration, StrayTopic, Strays};
 use super::past_names::PastName;
 use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, Receipt, RecordOrigin};
-use super::remote_codec::{decode_remote_record, decode_saved_start, encode_remote_record, encode_saved_start};
+use super::remote_codec::{decode_remote_record, decode_saved_starts, encode_remote_record, encode_saved_starts};
 use super::security::AclVersion;
 use super::security_codec::{
     credential_record, decode_acl, decode_credential_record, decode_quota_record, decode_stage, encode_acl,
@@ -274,6 +274,9 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         }
         NodeStrays { node, strays } => Kind::NodeStrays(node_logs(*node, encode_strays(strays))),
         NodeLogReports { node, log_reports } => Kind::NodeLogReports(node_logs(*node, encode_log_reports(log_reports))),
+        NodeSavedStarts { node, saved_starts } => {
+            Kind::NodeSavedStarts(node_logs(*node, encode_saved_starts(saved_starts)))
+        }
         TopicTombstones { topics } => Kind::TopicTombstones(encode_tombstones(topics)),
         PastNamesSet { names } => encode_past_names(names),
         ForeignEpochsSet { topic, epochs } => encode_foreign_epochs(*topic, epochs),
@@ -459,6 +462,9 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
         Kind::NodeLogReports(it) => {
             NodeLogReports { node: NodeId(it.node_id), log_reports: decode_log_reports(&it.topics)?.into() }
         }
+        Kind::NodeSavedStarts(it) => {
+            NodeSavedStarts { node: NodeId(it.node_id), saved_starts: decode_saved_starts(&it.topics)?.into() }
+        }
         Kind::TopicTombstones(it) => {
             TopicTombstones { topics: it.topic_ids.iter().map(topic).collect::<Result<_, _>>()? }
         }
@@ -626,7 +632,6 @@ pub(crate) fn encode_strays(strays: &Strays) -> Vec<proto::TopicLogs> {
     let encode = |(key, topic): (&TopicId, &StrayTopic)| {
         let with_start = |(index, end): (&PartitionIndex, &LogEnd)| proto::PartitionLog {
             start_offset: topic.start_of(*index).0,
-            saved_start: topic.saved_starts.get(index).copied().and_then(encode_saved_start),
             ..encode_log(*index, *end)
         };
         proto::TopicLogs {
@@ -645,13 +650,10 @@ pub(crate) fn decode_strays(topics: Vec<proto::TopicLogs>) -> Result<Strays, Mal
         let partitions = topic.logs.iter().map(decode_log).collect();
         let trimmed = topic.logs.iter().filter(|log| log.start_offset > 0);
         let starts = trimmed.map(|log| (PartitionIndex(log.partition), Offset(log.start_offset))).collect();
-        let saved = topic.logs.iter().filter(|log| log.saved_start.is_some());
-        let saved_starts =
-            saved.map(|log| (PartitionIndex(log.partition), decode_saved_start(log.saved_start))).collect();
         let has_unknown_start = topic.has_unknown_start;
         Ok((
             topic_id(&topic)?,
-            StrayTopic { name: topic.name, bytes: topic.bytes, partitions, starts, saved_starts, has_unknown_start },
+            StrayTopic { name: topic.name, bytes: topic.bytes, partitions, starts, has_unknown_start },
         ))
     };
     topics.into_iter().map(decode).collect()
@@ -664,7 +666,6 @@ pub(crate) fn encode_log_reports(log_reports: &LogReports) -> Vec<proto::TopicLo
             leader_epoch: report.leader_epoch.0,
             state: encode_log_state(report.state).into(),
             has_no_end: report.end.is_none(),
-            saved_start: encode_saved_start(report.saved_start),
             ..encode_log(*index, report.end.unwrap_or(LogEnd::EMPTY))
         });
     }
@@ -682,8 +683,7 @@ pub(crate) fn decode_log_reports(topics: &[proto::TopicLogs]) -> Result<LogRepor
             let state = state.ok_or(MalformedRecord::UnknownValue("state"))?;
             let end = (!log.has_no_end).then_some(end);
             let leader_epoch = LeaderEpoch(log.leader_epoch);
-            let saved_start = decode_saved_start(log.saved_start);
-            log_reports.insert((id, index), LogReport { leader_epoch, state, end, saved_start });
+            log_reports.insert((id, index), LogReport { leader_epoch, state, end });
         }
     }
     Ok(log_reports)

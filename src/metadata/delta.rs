@@ -109,6 +109,7 @@ impl Delta {
             | MetadataRecord::NodeSchemaRegistry { node, .. }
             | MetadataRecord::NodeStrays { node, .. }
             | MetadataRecord::NodeLogReports { node, .. }
+            | MetadataRecord::NodeSavedStarts { node, .. }
             | MetadataRecord::NodeRemoved { node } => {
                 self.nodes.insert(*node);
             }

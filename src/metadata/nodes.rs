@@ -15,7 +15,7 @@
 
 use super::hash::{Digest, DigestKind};
 use super::record::FeatureLevel;
-use super::saved_start::SavedStart;
+use super::saved_start::SavedStarts;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionIndex, TopicId,
@@ -60,6 +60,8 @@ pub struct Node {
     pub strays: Arc<Strays>,
     /// The logs that the node has reported for leaderless partitions since it last registered.
     pub log_reports: Arc<LogReports>,
+    /// The starts that the node has reported since it last registered, because the metadata may lack them.
+    pub saved_starts: Arc<SavedStarts>,
 }
 
 /// The information that a node sends to the controller when it registers.
@@ -155,7 +157,7 @@ impl Node {
         let digest = if self.awaits_readmission { digest.bytes(b"awaits readmission") } else { digest };
         let digest = if self.is_cordoned { digest.bytes(b"cordoned") } else { digest };
         let digest = if self.has_schema_registry { digest.bytes(b"schema registry") } else { digest };
-        self.registration.digest(digest_reports(digest, &self.strays, &self.log_reports))
+        self.registration.digest(digest_reports(digest, self))
     }
 }
 
@@ -323,8 +325,6 @@ pub struct StrayTopic {
     pub partitions: BTreeMap<PartitionIndex, LogEnd>,
     /// The log start offsets that are above 0.
     pub starts: BTreeMap<PartitionIndex, Offset>,
-    /// The saved starts of the logs that are or were tiered.
-    pub saved_starts: BTreeMap<PartitionIndex, SavedStart>,
     /// Whether a log may begin with deleted records, because nothing confirms its start offset.
     pub has_unknown_start: bool,
 }
@@ -347,28 +347,27 @@ pub struct LogReport {
     pub state: LogState,
     /// The end of the log that the replica would lead with, or `None` if no log is open.
     pub end: Option<LogEnd>,
-    /// The start that the replica has saved. It is reported only while the partition awaits a recovery.
-    pub saved_start: SavedStart,
 }
 
-/// Hashes a node's `strays` and `log_reports` into `digest`.
-fn digest_reports(mut digest: Digest, strays: &Strays, log_reports: &LogReports) -> Digest {
+/// Hashes a node's reports about its logs into `digest`.
+fn digest_reports(mut digest: Digest, node: &Node) -> Digest {
     let with_end = |digest: Digest, index: &PartitionIndex, end: &LogEnd| {
         digest.pair(index.0 as u32, end.epoch.0 as u32).word(end.offset.0 as u64)
     };
-    for (id, topic) in strays {
+    for (id, topic) in node.strays.iter() {
         digest = digest.bytes(&id.0.0).bytes(topic.name.as_bytes()).word(topic.bytes);
         digest = topic.partitions.iter().fold(digest, |digest, (index, end)| with_end(digest, index, end));
         digest = topic.starts.iter().fold(digest, |digest, (index, it)| digest.word(index.0 as u64).word(it.0 as u64));
-        digest = topic.saved_starts.iter().fold(digest, |digest, (index, it)| it.digest(digest.word(index.0 as u64)));
         if topic.has_unknown_start {
             digest = digest.word(1);
         }
     }
-    for ((id, index), report) in log_reports {
+    for ((id, index), report) in node.log_reports.iter() {
         digest = digest.bytes(&id.0.0).word(index.0 as u64).pair(report.leader_epoch.0 as u32, report.state as u32);
         digest = report.end.iter().fold(digest, |digest, end| with_end(digest, index, end));
-        digest = report.saved_start.digest(digest);
+    }
+    for ((id, index), start) in node.saved_starts.iter() {
+        digest = start.digest(digest.bytes(b"saved start").bytes(&id.0.0).word(index.0 as u64));
     }
     digest
 }

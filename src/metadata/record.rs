@@ -17,6 +17,7 @@ use super::partitions::{Partition, PartitionState};
 use super::past_names::PastName;
 use super::quotas::{QuotaEntity, QuotaKind, QuotaValue};
 use super::remote::RemoteRecord;
+use super::saved_start::SavedStarts;
 use super::security::{AclVersion, SecurityStage};
 use super::users::{ScramCredential, ScramMechanism};
 use crate::base::clock::WallMillis;
@@ -49,6 +50,7 @@ pub enum MetadataRecord {
     NodeSchemaRegistry { node: NodeId, is_enabled: bool },
     NodeStrays { node: NodeId, strays: Arc<Strays> },
     NodeLogReports { node: NodeId, log_reports: Arc<LogReports> },
+    NodeSavedStarts { node: NodeId, saved_starts: Arc<SavedStarts> },
     NodeRemoved { node: NodeId },
 
     TopicCreated { topic: TopicId, name: String },
@@ -116,6 +118,7 @@ impl MetadataRecord {
             | Self::NodeSchemaRegistry { .. }
             | Self::NodeStrays { .. }
             | Self::NodeLogReports { .. }
+            | Self::NodeSavedStarts { .. }
             | Self::NodeRemoved { .. }
             | Self::TopicCreated { .. }
             | Self::TopicDeleted { .. }

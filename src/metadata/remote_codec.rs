@@ -1,5 +1,6 @@
 //! Converts remote logs and the store's claims to and from protobuf, for both metadata records and controller commands.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::malformed::MalformedRecord;
@@ -7,9 +8,9 @@ use super::mirror_codec::{decode_topic_id, decode_topic_ids, encode_id, encode_t
 use super::remote::{
     Checksum, Claim, LogRecovery, Ownership, RemoteLog, RemoteRecord, RemoteSegments, RemoteStore, UploadId,
 };
-use super::saved_start::{SavedStart, TieringPhase};
+use super::saved_start::{SavedStart, SavedStarts, TieringPhase};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex};
+use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
 use crate::grpc::metadata as proto;
 use proto::remote_record::Change;
 
@@ -130,7 +131,34 @@ pub(crate) fn decode_log(it: proto::RemoteLog) -> RemoteLog {
     }
 }
 
-pub(super) fn encode_saved_start(start: SavedStart) -> Option<proto::SavedStart> {
+pub(crate) fn encode_saved_starts(starts: &SavedStarts) -> Vec<proto::TopicLogs> {
+    let mut topics: BTreeMap<TopicId, Vec<proto::PartitionLog>> = BTreeMap::new();
+    for ((topic, index), start) in starts {
+        let saved_start = encode_saved_start(*start);
+        topics.entry(*topic).or_default().push(proto::PartitionLog {
+            partition: index.0,
+            saved_start,
+            ..Default::default()
+        });
+    }
+    let encode =
+        |(topic, logs): (TopicId, _)| proto::TopicLogs { topic_id: encode_id(topic.0), logs, ..Default::default() };
+    topics.into_iter().map(encode).collect()
+}
+
+pub(crate) fn decode_saved_starts(topics: &[proto::TopicLogs]) -> Result<SavedStarts, MalformedRecord> {
+    let mut starts = SavedStarts::new();
+    for topic in topics {
+        let id = decode_topic_id(&topic.topic_id)?;
+        for log in &topic.logs {
+            let start = log.saved_start.ok_or(MalformedRecord::Missing("saved_start"))?;
+            starts.insert((id, PartitionIndex(log.partition)), decode_saved_start(Some(start)));
+        }
+    }
+    Ok(starts)
+}
+
+fn encode_saved_start(start: SavedStart) -> Option<proto::SavedStart> {
     (start.tiering != TieringPhase::Never).then_some(proto::SavedStart {
         leader_epoch: start.leader_epoch.0,
         offset: start.offset.0,
@@ -138,7 +166,7 @@ pub(super) fn encode_saved_start(start: SavedStart) -> Option<proto::SavedStart>
     })
 }
 
-pub(super) fn decode_saved_start(it: Option<proto::SavedStart>) -> SavedStart {
+fn decode_saved_start(it: Option<proto::SavedStart>) -> SavedStart {
     let Some(proto::SavedStart { leader_epoch, offset, is_tiered }) = it else { return SavedStart::NONE };
     let tiering = if is_tiered { TieringPhase::Active } else { TieringPhase::Ended };
     SavedStart { leader_epoch: LeaderEpoch(leader_epoch), offset: Offset(offset), tiering }

@@ -1,12 +1,18 @@
 //! The start that a replica saves in its checkpoint, so that it survives the loss of the metadata (T6).
 //!
-//! Any one replica may have missed a deletion, or may not have saved it yet. So after a recovery they all report what
-//! they have saved, and the greatest value counts.
+//! Any one replica may have missed a deletion, or may not have saved it yet. So after a recovery every broker reports
+//! what its checkpoints have, even of partitions whose logs it no longer has, and the greatest value counts.
 
+use std::collections::BTreeMap;
+
+use super::Image;
 use super::hash::Digest;
 use super::partitions::PartitionState;
 use super::remote::RemoteLog;
-use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+
+/// The starts that one broker has saved. None of them is [`SavedStart::NONE`].
+pub type SavedStarts = BTreeMap<(TopicId, PartitionIndex), SavedStart>;
 
 /// States that the records before `offset` have been deleted, as far as they existed in `leader_epoch`.
 ///
@@ -75,6 +81,18 @@ impl SavedStart {
 
     pub(super) fn digest(self, digest: Digest) -> Digest {
         digest.pair(self.leader_epoch.0 as u32, self.tiering as u32).word(self.offset.0 as u64)
+    }
+}
+
+impl Image {
+    /// Returns whether lost metadata may have had a later start of a partition, which only the brokers still know.
+    pub(crate) fn may_lack_start(&self, (topic, index): (TopicId, PartitionIndex)) -> bool {
+        let deleted = || self.restorable().get(topic).map(|deleted| &*deleted.topic);
+        match self.topics().get(topic).or_else(deleted).and_then(|found| found.partition(index)) {
+            Some(partition) => partition.state.awaits_recovery,
+            // An operator can still adopt the partition's strays.
+            None => !self.topics().was_deleted(topic),
+        }
     }
 }
 

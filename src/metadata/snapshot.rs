@@ -116,6 +116,8 @@ fn node_records(it: &Node) -> impl Iterator<Item = MetadataRecord> {
     let strays = (!it.strays.is_empty()).then(|| MetadataRecord::NodeStrays { node, strays: it.strays.clone() });
     let log_reports = (!it.log_reports.is_empty())
         .then(|| MetadataRecord::NodeLogReports { node, log_reports: it.log_reports.clone() });
+    let saved_starts = (!it.saved_starts.is_empty())
+        .then(|| MetadataRecord::NodeSavedStarts { node, saved_starts: it.saved_starts.clone() });
     [
         disk_lost,
         Some(registered),
@@ -129,6 +131,7 @@ fn node_records(it: &Node) -> impl Iterator<Item = MetadataRecord> {
         registry,
         strays,
         log_reports,
+        saved_starts,
     ]
     .into_iter()
     .flatten()

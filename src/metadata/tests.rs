@@ -8,7 +8,7 @@ use super::nodes::{BootKind, LogReport, LogReports, Registration};
 use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use super::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use super::record::{Activation, FeatureLevel, MetadataHeader, PartitionChange, Receipt, RecordOrigin};
-use super::saved_start::{SavedStart, TieringPhase};
+use super::saved_start::{SavedStart, SavedStarts, TieringPhase};
 use super::security::{AclVersion, SecurityStage};
 use super::users::{ScramCredential, ScramMechanism};
 use super::{Delta, Image, MetadataBatch, MetadataRecord, StateHash, snapshot};
@@ -99,6 +99,7 @@ fn cluster_history() -> Vec<MetadataRecord> {
         MetadataRecord::NodeSchemaRegistry { node: leaving, is_enabled: true },
         MetadataRecord::NodeSchemaRegistry { node: NodeId(2), is_enabled: true },
         MetadataRecord::NodeLogReports { node: NodeId(2), log_reports: Arc::new(log_reports()) },
+        MetadataRecord::NodeSavedStarts { node: NodeId(2), saved_starts: Arc::new(saved_starts()) },
         MetadataRecord::TopicTombstones { topics: vec![TopicId(Uuid([0xee; 16]))] },
         MetadataRecord::NodeLogDirs {
             node: leaving,
@@ -119,16 +120,16 @@ fn cluster_history() -> Vec<MetadataRecord> {
 /// Returns a report of each log state, with and without an end.
 fn log_reports() -> LogReports {
     let end = LogEnd { epoch: LeaderEpoch(1), offset: Offset(40) };
-    let saved_start = SavedStart { leader_epoch: LeaderEpoch(1), offset: Offset(7), tiering: TieringPhase::Active };
     let reports = LogState::ALL.into_iter().flat_map(|state| {
-        [None, Some(LogEnd::EMPTY), Some(end)].map(|end| LogReport {
-            leader_epoch: LeaderEpoch(2),
-            state,
-            end,
-            saved_start,
-        })
+        [None, Some(LogEnd::EMPTY), Some(end)].map(|end| LogReport { leader_epoch: LeaderEpoch(2), state, end })
     });
     (0..).map(|index| (ORDERS, PartitionIndex(index))).zip(reports).collect()
+}
+
+fn saved_starts() -> SavedStarts {
+    let start = |tiering| SavedStart { leader_epoch: LeaderEpoch(1), offset: Offset(7), tiering };
+    let starts = [TieringPhase::Active, TieringPhase::Ended].map(start);
+    (0..).map(|index| (ORDERS, PartitionIndex(index))).zip(starts).collect()
 }
 
 fn acl(name: &str) -> Acl {

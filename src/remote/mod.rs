@@ -53,14 +53,15 @@
 //!   After a recovery of the metadata, the first leader of every partition that may have been tiered since looks for a
 //!   newer segment list, unless an operator then gives up the topic's remote records. A list is adopted only if its
 //!   records agree with those of the local log and of the current list, where they have the same offset in the same
-//!   epoch. A compacted topic adopts no list whose offsets are all in the local log.
+//!   epoch. A compacted topic declines a list whose offsets are all in the local log, and no upload adopts it later.
 //!
 //!   Every replica saves the start in its checkpoint, and a leader does so before it acknowledges DeleteRecords. Once
-//!   tiering is off, followers get each deletion from their leader instead of the metadata. The replicas report their
-//!   saved starts before the first leader is chosen. It commits the latest one, even if the remote records are given
-//!   up, but only up to the first record of a later leader epoch. It waits for an operator if a list would raise the
-//!   start further, because a copy of the cluster may have written it (T8). It also waits if no list reaches from that
-//!   start to its local start, because the objects may yet arrive.
+//!   tiering is off, followers get each deletion from their leader instead of the metadata. Every broker reports its
+//!   saved starts before it is unfenced, whether or not it still has the logs or their replicas. The first leader
+//!   commits the latest one, even if the remote records are given up, but only up to the first record of a later leader
+//!   epoch. It waits for an operator if a list would raise the start further, because a copy of the cluster may have
+//!   written it (T8). It also waits if no list reaches from that start to its local start, because the objects may yet
+//!   arrive.
 //!
 //!   The leader also waits for an operator instead of adopting a disputed list (T8), unless the local log has its last
 //!   batch. A cluster without proof of continuity may be a clone, so its lists are disputed even if no conflict was

@@ -16,7 +16,6 @@ use crate::grpc::peer::FollowersReply;
 use crate::metadata::nodes::{LogReport, LogReports, Registration};
 use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::{FeatureLevel, RecordOrigin};
-use crate::metadata::saved_start::SavedStart;
 use crate::metadata::{Image, MetadataRecord};
 
 const ORDERS: TopicId = TopicId(Uuid([7; 16]));
@@ -101,7 +100,7 @@ fn build_leaderless(elr: u32, log: Option<LogState>) -> Arc<Image> {
     let mut image = build_image(&[1], state);
     if let Some(log) = log {
         let end = (log > LogState::Missing).then_some(LogEnd::EMPTY);
-        let report = LogReport { leader_epoch: state.leader_epoch, state: log, end, saved_start: SavedStart::NONE };
+        let report = LogReport { leader_epoch: state.leader_epoch, state: log, end };
         let log_reports = Arc::new(LogReports::from([((ORDERS, PartitionIndex(0)), report)]));
         let record = MetadataRecord::NodeLogReports { node: NodeId(2), log_reports };
         Arc::make_mut(&mut image).apply(MetadataIndex(2), &record);
@@ -157,7 +156,7 @@ fn an_unclean_election_is_qualified_only_if_it_saw_a_log_that_had_all_records() 
         let mut before = build_image(&[], PartitionState { elr: ReplicaSet(elr), ..Default::default() });
         let leader_epoch = PartitionState::default().leader_epoch;
         for (node, state) in [(NodeId(1), LogState::Truncated), (NodeId(2), log)] {
-            let report = LogReport { leader_epoch, state, end: Some(LogEnd::EMPTY), saved_start: SavedStart::NONE };
+            let report = LogReport { leader_epoch, state, end: Some(LogEnd::EMPTY) };
             let log_reports = Arc::new(LogReports::from([((ORDERS, PartitionIndex(0)), report)]));
             Arc::make_mut(&mut before).apply(MetadataIndex(2), &MetadataRecord::NodeLogReports { node, log_reports });
         }

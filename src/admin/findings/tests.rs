@@ -22,7 +22,6 @@ use crate::metadata::nodes::{LogReport, LogReports, Registration, StrayTopic, St
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::FeatureLevel;
 use crate::metadata::remote::{Ownership, RemoteRecord, RemoteStore};
-use crate::metadata::saved_start::SavedStart;
 use crate::metadata::{Image, MetadataRecord};
 
 const EPOCH: BrokerEpoch = BrokerEpoch(1);
@@ -616,12 +615,7 @@ fn a_node_that_started_without_the_only_log_is_named_with_its_directories() {
     let mut state = with_nodes(3);
     let mut solo = on(&[3]);
     solo.state = PartitionState { elr: ReplicaSet(0b1), ..Default::default() };
-    let missing = LogReport {
-        leader_epoch: solo.state.leader_epoch,
-        state: LogState::Missing,
-        end: None,
-        saved_start: SavedStart::NONE,
-    };
+    let missing = LogReport { leader_epoch: solo.state.leader_epoch, state: LogState::Missing, end: None };
     add_topic(&mut state, "solo", vec![solo]);
     let topic = state.image.topics().named("solo").unwrap().id;
     let log_reports = Arc::new(LogReports::from([((topic, PartitionIndex(0)), missing)]));
@@ -644,12 +638,7 @@ fn a_removed_node_does_not_hide_the_advice_about_missing_logs() {
     let mut state = with_nodes(3);
     let mut pair = on(&[2, 3]);
     pair.state = PartitionState { elr: ReplicaSet(0b11), ..Default::default() };
-    let missing = LogReport {
-        leader_epoch: pair.state.leader_epoch,
-        state: LogState::Missing,
-        end: None,
-        saved_start: SavedStart::NONE,
-    };
+    let missing = LogReport { leader_epoch: pair.state.leader_epoch, state: LogState::Missing, end: None };
     add_topic(&mut state, "pair", vec![pair]);
     let topic = state.image.topics().named("pair").unwrap().id;
     let log_reports = Arc::new(LogReports::from([((topic, PartitionIndex(0)), missing)]));

@@ -629,6 +629,7 @@ pub(crate) fn broker_origin(api: &str) -> RecordOrigin {
         "ReportCordoned" => "the node has no log directory left for new replicas, or has one again",
         "ReportSchemaRegistry" => "the node's configuration turns the schema registry on or off",
         "ReportStrays" => "the node compared the replicas on its disks with the metadata",
+        "ReportSavedStarts" => "the node reported deletions that lost metadata may have known",
         "AdoptRemoteLog" => "the leader compared the remote store with the recovered metadata",
         "ReportLogs" => "the node reported its logs for partitions without a leader",
         _ => "",

@@ -176,7 +176,10 @@ async fn report_and_unfence(
         broker.abort(&reason);
         return pending().await;
     }
-    // The logs come first, so that an outdated report cannot elect a replica that returns or a broker that is unfenced.
+    // The saved starts count only until an election, which any other report can cause.
+    report_saved_starts(broker, image, epoch).await?;
+
+    // The logs come next, so that an outdated report cannot elect a replica that returns or a broker that is unfenced.
     report_logs(broker, image, epoch).await?;
     report_health(broker, image, epoch).await?;
     report_log_dirs(broker, image, epoch).await?;
@@ -210,6 +213,19 @@ async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Re
         }
         result => result.map(|_| true),
     }
+}
+
+/// Reports the starts in the checkpoints that the metadata may lack (T6).
+async fn report_saved_starts(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
+    let Some(me) = own_registration(broker, image, epoch) else { return Ok(()) };
+    let saved_starts = broker.storage().log_dirs.review_recalled_starts(image);
+
+    // No start is added during a run. Obsolete ones are harmless, so they are cleared only when none is left.
+    if saved_starts.is_empty() == me.saved_starts.is_empty() {
+        return Ok(());
+    }
+    let request = Command::ReportSavedStarts { node: me.id, epoch, saved_starts };
+    broker.submit(&request, &broker_origin("ReportSavedStarts"), COMMAND_TIMEOUT).await.map(drop)
 }
 
 /// Reports the log of each leaderless local replica to the controller, unless the metadata has that report already.

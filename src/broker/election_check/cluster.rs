@@ -20,7 +20,6 @@ use crate::metadata::Image;
 use crate::metadata::nodes::{LogReport, LogReports, Node, Registration};
 use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState};
 use crate::metadata::record::FeatureLevel;
-use crate::metadata::saved_start::SavedStart;
 use crate::replication_rules::effect::{FollowerEffect, FollowerId, LeaderEffect};
 use crate::replication_rules::follower::{DataAction, DataHeader, FollowerEffects, Leadership, Watermarks};
 use crate::replication_rules::isr::{BrokerStatus, IsrPolicy, IsrProposal, ProposalOutcome, ReplicaInfo};
@@ -357,12 +356,7 @@ impl Cluster {
             return Ok(());
         }
         let end = replica.has_log.then(|| replica.log.end_with_epoch());
-        let report = LogReport {
-            leader_epoch: self.partition.state.leader_epoch,
-            state: replica.state,
-            end,
-            saved_start: SavedStart::NONE,
-        };
+        let report = LogReport { leader_epoch: self.partition.state.leader_epoch, state: replica.state, end };
         let log_reports = Arc::new(LogReports::from([((self.topic, INDEX), report)]));
         self.submit(&Command::ReportLogs { node: node_at(position), epoch: self.node(position).epoch, log_reports })
     }

@@ -11,7 +11,6 @@ use crate::controller::ReplicaHealth;
 use crate::metadata::Image;
 use crate::metadata::nodes::{LogReport, LogReports};
 use crate::metadata::partitions::Partition as Assigned;
-use crate::metadata::saved_start::SavedStart;
 
 impl Partitions {
     /// Returns the replicas whose health differs from what `image` records, by their actual health.
@@ -72,12 +71,7 @@ impl Partitions {
             let (_, assigned) =
                 find_assigned(image, key, self.context.me).filter(|(_, it)| it.state.leader.is_none())?;
             let (state, end) = if stalled.contains(&key) { (LogState::Unreadable, None) } else { self.describe(key)? };
-            let saved_start = match self.get(key.0, key.1) {
-                _ if !assigned.state.awaits_recovery => SavedStart::NONE,
-                Some(partition) if !stalled.contains(&key) => partition.saved_start(),
-                _ => self.log_dirs.checkpointed_start(key),
-            };
-            Some((key, LogReport { leader_epoch: assigned.state.leader_epoch, state, end, saved_start }))
+            Some((key, LogReport { leader_epoch: assigned.state.leader_epoch, state, end }))
         };
         leaderless.into_iter().filter_map(report).collect()
     }

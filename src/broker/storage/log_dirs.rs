@@ -37,7 +37,7 @@ use crate::base::world::World;
 use crate::log::{DirMeta, DiskStats, EndEstimate, LastShutdown, LogError};
 use crate::metadata::Image;
 use crate::metadata::nodes::Strays;
-use crate::metadata::saved_start::SavedStart;
+use crate::metadata::saved_start::SavedStarts;
 use crate::partition::{Partition, PartitionError};
 pub use catalog::DiskIndex;
 use catalog::{Catalog, CopyId, Entry, Place, SavedOffsets, User};
@@ -181,7 +181,7 @@ impl LogDirs {
             let in_use = catalog.on_disk(disk).filter(|(_, entry)| entry.place == Place::Top);
             let in_use: Vec<CopyId> = in_use.map(|(id, _)| id).collect();
             in_use.into_iter().for_each(|id| catalog.update(id, |entry| entry.origin = entry.origin.or(Some(origin))));
-            checkpoint::encode(run, catalog.on_disk(disk).map(|(_, entry)| entry))
+            checkpoint::encode(run, catalog.on_disk(disk).map(|(_, entry)| entry), &catalog.starts_without_copy())
         };
         let dir = &self.dirs[disk];
         dir.write_checkpoint(&text)?;
@@ -364,9 +364,18 @@ impl LogDirs {
         self.catalog().on_disk(disk).filter(|(_, entry)| !entry.is_free()).map(|(id, _)| id.0).collect()
     }
 
-    /// Returns the latest start that the checkpoints have of a partition, even if its log is gone or cannot be opened.
-    pub(crate) fn checkpointed_start(&self, key: PartitionKey) -> SavedStart {
-        self.catalog().of(key).map(|(_, entry)| entry.offsets.start).max().unwrap_or_default()
+    /// Returns the starts that the checkpoints had at startup and that `image` may lack. Forgets the others.
+    pub(crate) fn review_recalled_starts(&self, image: &Image) -> Arc<SavedStarts> {
+        // A client chooses the number of partitions, so they are visited without the lock.
+        let recalled = self.catalog().recalled_starts();
+        if recalled.keys().all(|key| image.may_lack_start(*key)) {
+            return recalled;
+        }
+        let mut needed = SavedStarts::clone(&recalled);
+        needed.retain(|key, _| image.may_lack_start(*key));
+        let needed = Arc::new(needed);
+        self.catalog().set_recalled_starts(Arc::clone(&needed));
+        needed
     }
 
     /// Returns the state to report for an open replica's log. Takes the partition lock.
@@ -555,15 +564,16 @@ impl LogDirs {
     fn write_locked(&self, disk: DiskIndex, _guard: &MutexGuard<'_, ()>) -> Result<(), LogError> {
         let dir = &self.dirs[disk];
         dir.check_usable()?;
-        let entries: Vec<(CopyId, Entry)> = {
-            let mut catalog = self.catalog();
-            if !catalog.take_dirty(disk) {
-                return Ok(());
-            }
-            catalog.on_disk(disk).map(|(id, entry)| (id, entry.clone())).collect()
-        };
+        let mut catalog = self.catalog();
+        if !catalog.take_dirty(disk) {
+            return Ok(());
+        }
+        let entries: Vec<(CopyId, Entry)> = catalog.on_disk(disk).map(|(id, entry)| (id, entry.clone())).collect();
+        let starts = catalog.starts_without_copy();
+        drop(catalog);
+
         let stamp = self.stamp().clone();
-        let text = checkpoint::encode(&stamp, entries.iter().map(|(_, entry)| entry));
+        let text = checkpoint::encode(&stamp, entries.iter().map(|(_, entry)| entry), &starts);
         dir.recovery_points.lock().clear();
         dir.write_checkpoint(&text).inspect_err(|_| self.catalog().mark_dirty(disk))?;
         dir.recovery_points.lock().extend(entries.iter().map(|(id, entry)| (*id, entry.offsets.recovery_point)));

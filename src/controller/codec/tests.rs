@@ -14,7 +14,7 @@ use crate::metadata::acls::{AclFilter, PatternFilter};
 use crate::metadata::nodes::{BootKind, BrokerEndpoint, LogReport, LogReports, Registration};
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use crate::metadata::record::FeatureLevel;
-use crate::metadata::saved_start::SavedStart;
+use crate::metadata::saved_start::{SavedStart, SavedStarts};
 use crate::metadata::security::SecurityStage;
 use crate::metadata::users::ScramMechanism::{Sha256, Sha512};
 
@@ -141,13 +141,16 @@ fn replica_reports() -> Vec<Command> {
     let health_reports = [ReplicaHealth::Online, ReplicaHealth::Impaired, ReplicaHealth::Offline].map(report_health);
 
     let ends = [None, Some(LogEnd::EMPTY), Some(LogEnd { epoch: LeaderEpoch(1), offset: Offset(40) })];
-    let saved_start = SavedStart::after_tiering(LeaderEpoch(1), Offset(7));
     let report_logs = |state| {
-        let reports = ends.map(|end| LogReport { leader_epoch: LeaderEpoch(2), state, end, saved_start });
+        let reports = ends.map(|end| LogReport { leader_epoch: LeaderEpoch(2), state, end });
         let log_reports: LogReports = replicas.into_iter().zip(reports).collect();
         Command::ReportLogs { node, epoch, log_reports: log_reports.into() }
     };
-    health_reports.into_iter().chain(LogState::ALL.map(report_logs)).collect()
+
+    let saved_start = SavedStart::after_tiering(LeaderEpoch(1), Offset(7));
+    let saved_starts = SavedStarts::from(replicas.map(|key| (key, saved_start))).into();
+    let report_starts = Command::ReportSavedStarts { node, epoch, saved_starts };
+    health_reports.into_iter().chain(LogState::ALL.map(report_logs)).chain([report_starts]).collect()
 }
 
 const ACL: &str = "DENY,User:ada,10.0.0.7,WRITE,GROUP,PREFIXED,orders";

@@ -13,7 +13,6 @@ use crate::base::ids::{
 use crate::controller::{AdoptStrays, Command, RejectionCode, SetSecurityStage, is_promoted_by_restore};
 use crate::metadata::mirrors::{LocalLoss, MirrorPhase, MirrorSpec, NameFilter};
 use crate::metadata::nodes::{LogReport, Registration, StrayTopic};
-use crate::metadata::saved_start::SavedStart;
 use crate::metadata::security::SecurityStage;
 use crate::metadata::users::ScramMechanism;
 
@@ -48,8 +47,7 @@ fn restart(site: &mut Site, topic: TopicId, state: LogState) {
     let incarnation = IncarnationId(text_id(&format!("again-{}", site.world.index)));
     site.world.join(Registration { incarnation, ..registration(node.0) }, Some(previous));
 
-    let report =
-        LogReport { leader_epoch: read_state(site).leader_epoch, state, end: Some(END), saved_start: SavedStart::NONE };
+    let report = LogReport { leader_epoch: read_state(site).leader_epoch, state, end: Some(END) };
     let log_reports = Arc::new(BTreeMap::from([((topic, FIRST), report)]));
     site.world.run_ok(Command::ReportLogs { node, epoch: site.world.epoch(node), log_reports });
     assert_eq!(read_state(site).leader, Some(node));

@@ -13,7 +13,6 @@ use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{BootKind, LogReport};
 use crate::metadata::partitions::Partition;
-use crate::metadata::saved_start::SavedStart;
 use crate::metadata::topics::Topic;
 use std::sync::Arc;
 
@@ -180,9 +179,9 @@ fn report_logs(rng: &mut Rng, world: &World, node: NodeId) -> Command {
         let log = world.invariants.log(key, node);
         let is_healthy = ReplicaHealth::recorded(partition, node) == ReplicaHealth::Online;
         if is_healthy || rng.one_in(2) {
-            (key, LogReport { leader_epoch, state: log.state, end: log.end, saved_start: SavedStart::NONE })
+            (key, LogReport { leader_epoch, state: log.state, end: log.end })
         } else {
-            (key, LogReport { leader_epoch, state: LogState::Unreadable, end: None, saved_start: SavedStart::NONE })
+            (key, LogReport { leader_epoch, state: LogState::Unreadable, end: None })
         }
     });
     Command::ReportLogs { node, epoch: world.epoch(node), log_reports: Arc::new(log_reports.collect()) }

@@ -21,6 +21,7 @@ use crate::metadata::remote::{Checksum, Claim, Ownership, RemoteLog, RemoteSegme
 use crate::metadata::{Delta, snapshot};
 
 const ENABLE: (&str, &str) = ("remote.storage.enable", "true");
+const CONFIRM: RemoteAction = RemoteAction::Confirm { has_declined_list: false };
 const DISABLE: [(&str, &str); 2] = [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")];
 const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
 const REFUSED: Result<(), RejectionCode> = Err(RejectionCode::InvalidConfig);
@@ -673,7 +674,7 @@ fn an_adopted_stray_looks_for_its_objects_and_a_purged_one_loses_them() {
     assert_eq!(site.run(&adopt(&[ENABLE])), Ok(true));
     assert_eq!(site.log(adopted), Some(RemoteLog::UNKNOWN));
     assert_eq!(site.store().accepted_before, 0, "the operator has not accepted what this search finds");
-    site.apply(&site.change(adopted, RemoteAction::Confirm));
+    site.apply(&site.change(adopted, CONFIRM));
     assert_eq!(site.log(adopted), None);
 
     let purged = TopicId(text_id("purged"));

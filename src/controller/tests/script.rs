@@ -22,7 +22,6 @@ use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{BootKind, LogReport, Strays};
 use crate::metadata::partitions::{LeaderRecovery, Partition};
 use crate::metadata::record::FeatureLevel;
-use crate::metadata::saved_start::SavedStart;
 use crate::metadata::{Image, MetadataRecord};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -115,12 +114,7 @@ fn parse_log_report(text: &str, leader_epoch: LeaderEpoch) -> LogReport {
         None if text.contains('/') => (LogState::Intact.name(), Some(text)),
         None => (text, None),
     };
-    LogReport {
-        leader_epoch,
-        state: LogState::named(state).expect("invalid log state"),
-        end: end.map(parse_log_end),
-        saved_start: SavedStart::NONE,
-    }
+    LogReport { leader_epoch, state: LogState::named(state).expect("invalid log state"), end: end.map(parse_log_end) }
 }
 
 impl ScriptRunner {
@@ -583,6 +577,9 @@ impl Printer<'_> {
             }
             MetadataRecord::NodeLogDirs { node, full, .. } => format!("NodeLogDirs {node} {}", full.join(" ")),
             MetadataRecord::NodeStrays { node, strays } => format!("NodeStrays {node} topics={}", strays.len()),
+            MetadataRecord::NodeSavedStarts { node, saved_starts } => {
+                format!("NodeSavedStarts {node} partitions={}", saved_starts.len())
+            }
             MetadataRecord::NodeLogReports { node, log_reports } => {
                 format!("NodeLogReports {node} partitions={}", log_reports.len())
             }

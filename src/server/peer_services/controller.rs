@@ -133,6 +133,7 @@ fn is_large_user_command(command: &EncodedCommand) -> bool {
         EncodedCommand::AlterPartitions(_)
         | EncodedCommand::ReportHealth(_)
         | EncodedCommand::ReportLogs(_)
+        | EncodedCommand::ReportSavedStarts(_)
         | EncodedCommand::ReportStrays(_) => false,
         EncodedCommand::Mirror(proto::MirrorCommand {
             action: Some(proto::mirror_command::Action::ReportProgress(_)),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::base::ids::{BootstrapId, LogState, Offset, PartitionIndex, TopicId};
 use crate::broker::storage::copies::PartitionKey;
 use crate::log::{EndEstimate, LastShutdown, Manifest, TxnIndexCount};
-use crate::metadata::saved_start::SavedStart;
+use crate::metadata::saved_start::{SavedStart, SavedStarts};
 use crate::partition::Partition;
 
 /// The position of a log directory in `log.dirs`.
@@ -159,16 +159,20 @@ pub(super) struct Catalog {
     counts: Vec<usize>,
     /// Whether the entries of each disk have changed since its checkpoint was written.
     dirty: Vec<bool>,
+    /// The latest start of each partition in the checkpoints at startup, for as long as the metadata may lack it (T6).
+    /// It outlives the entry that it came from, because it is true whatever has become of that copy.
+    recalled_starts: Arc<SavedStarts>,
 }
 
 impl Catalog {
-    pub fn new(disks: usize) -> Self {
+    pub fn new(disks: usize, recalled_starts: SavedStarts) -> Self {
         Self {
             entries: BTreeMap::new(),
             names: BTreeMap::new(),
             next_id: 0,
             counts: vec![0; disks],
             dirty: vec![false; disks],
+            recalled_starts: Arc::new(recalled_starts),
         }
     }
 
@@ -244,6 +248,26 @@ impl Catalog {
 
     pub fn count(&self, disk: DiskIndex) -> usize {
         self.counts[disk]
+    }
+
+    pub fn recalled_starts(&self) -> Arc<SavedStarts> {
+        Arc::clone(&self.recalled_starts)
+    }
+
+    pub fn set_recalled_starts(&mut self, starts: Arc<SavedStarts>) {
+        self.recalled_starts = starts;
+        self.dirty.fill(true);
+    }
+
+    /// Returns the recalled starts that no entry has. Every checkpoint lists them separately.
+    pub fn starts_without_copy(&self) -> SavedStarts {
+        let mut starts = SavedStarts::new();
+        for (key, start) in self.recalled_starts.iter() {
+            if self.of(*key).all(|(_, entry)| entry.offsets.start < *start) {
+                starts.insert(*key, *start);
+            }
+        }
+        starts
     }
 
     pub fn mark_dirty(&mut self, disk: DiskIndex) {

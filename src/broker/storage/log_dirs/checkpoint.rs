@@ -6,19 +6,23 @@
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
 //!     <high watermark> <cleaned to> <start> <its epoch> <local|tiered|was-tiered> <aborts in sealed segments>
 //!     <aborts in the last segment> <origin> <end epoch>/<end offset>/<bytes> [start-unknown]
+//! <topic id> <partition> <start> <its epoch> <tiered|was-tiered>
 //! crc <checksum>
 //! ```
 //!
 //! Each copy of a log has one line. Its origin and its end are `-` while the log is open. The file is replaced as a
 //! whole, so the offsets and states in it always belong together.
+//!
+//! The short lines keep the starts that the metadata may have lost, if no copy has them any more.
 
 use std::fmt::Write;
 use std::path::Path;
 
 use super::catalog::{DiskIndex, Entry, Place, SavedOffsets};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, LogState, Offset, PartitionIndex};
+use crate::broker::storage::copies::PartitionKey;
 use crate::log::{EndEstimate, LastShutdown, LogError, Manifest, TxnIndexCount};
-use crate::metadata::saved_start::{SavedStart, TieringPhase};
+use crate::metadata::saved_start::{SavedStart, SavedStarts, TieringPhase};
 
 /// The word that a checkpoint stores for each kind of shutdown. The words are part of the file format.
 const SHUTDOWNS: [(LastShutdown, &str); 3] =
@@ -41,12 +45,26 @@ pub(super) struct RunStamp {
     pub metadata_hash: u64,
 }
 
-pub(super) fn encode<'a>(run: &RunStamp, entries: impl Iterator<Item = &'a Entry>) -> String {
+/// The contents of a checkpoint.
+pub(super) struct Checkpoint {
+    pub run: RunStamp,
+    pub entries: Vec<Entry>,
+    pub starts_without_copy: SavedStarts,
+}
+
+pub(super) fn encode<'a>(
+    run: &RunStamp,
+    entries: impl Iterator<Item = &'a Entry>,
+    starts_without_copy: &SavedStarts,
+) -> String {
     let RunStamp { cluster, epoch, has_stopped, recovery, metadata_index, metadata_hash } = run;
     let status = if *has_stopped { "stopped" } else { "running" };
     let mut text = format!("cluster {cluster}\nrun {epoch} {status} {recovery} {metadata_index} {metadata_hash}\n");
     for entry in entries {
         encode_entry(&mut text, entry).expect("writing to a String cannot fail");
+    }
+    for ((topic, index), start) in starts_without_copy {
+        text += &format!("{topic} {index} {} {} {}\n", start.offset, start.leader_epoch, start.tiering.name());
     }
     let crc = crc32c::crc32c(text.as_bytes());
     text + &format!("crc {crc:08x}\n")
@@ -82,7 +100,7 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
 }
 
 /// Parses a checkpoint. Every entry is `Gone` until the scan finds its directory.
-pub(super) fn parse(path: &Path, bytes: &[u8], disk: DiskIndex) -> Result<(RunStamp, Vec<Entry>), LogError> {
+pub(super) fn parse(path: &Path, bytes: &[u8], disk: DiskIndex) -> Result<Checkpoint, LogError> {
     let malformed = |line| {
         let reason = "the checkpoint is damaged. Delete it to recover the logs on this disk from their segments";
         LogError::Malformed { path: path.into(), line, reason }
@@ -95,8 +113,27 @@ pub(super) fn parse(path: &Path, bytes: &[u8], disk: DiskIndex) -> Result<(RunSt
     }
     let mut lines = body.lines();
     let run = parse_run(&mut lines).ok_or_else(|| malformed(1))?;
-    let entries = (3..).zip(lines).map(|(number, line)| parse_entry(line, disk).ok_or_else(|| malformed(number)));
-    Ok((run, entries.collect::<Result<_, _>>()?))
+    let mut checkpoint = Checkpoint { run, entries: Vec::new(), starts_without_copy: SavedStarts::new() };
+    for (number, line) in (3..).zip(lines) {
+        if let Some(entry) = parse_entry(line, disk) {
+            checkpoint.entries.push(entry);
+        } else {
+            let (key, start) = parse_start_without_copy(line).ok_or_else(|| malformed(number))?;
+            checkpoint.starts_without_copy.insert(key, start);
+        }
+    }
+    Ok(checkpoint)
+}
+
+fn parse_start_without_copy(line: &str) -> Option<(PartitionKey, SavedStart)> {
+    let [topic, index, offset, leader_epoch, tiering] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
+    let key = (topic.parse().ok()?, PartitionIndex(index.parse().ok()?));
+    Some((key, parse_start(Offset(offset.parse().ok()?), leader_epoch, tiering)?))
+}
+
+fn parse_start(offset: Offset, leader_epoch: &str, tiering: &str) -> Option<SavedStart> {
+    let leader_epoch = LeaderEpoch(leader_epoch.parse().ok()?);
+    Some(SavedStart { leader_epoch, offset, tiering: TieringPhase::named(tiering)? })
 }
 
 fn parse_run<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<RunStamp> {
@@ -126,8 +163,7 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
 
     let offsets: Vec<Offset> = offsets.iter().map(|offset| offset.parse().ok().map(Offset)).collect::<Option<_>>()?;
     let [log_start, recovery_point, high_watermark, cleaned_to, start] = offsets[..] else { return None };
-    let leader_epoch = LeaderEpoch(leader_epoch.parse().ok()?);
-    let start = SavedStart { leader_epoch, offset: start, tiering: TieringPhase::named(tier)? };
+    let start = parse_start(start, leader_epoch, tier)?;
     let txn_indexes = TxnIndexCount { sealed: sealed.parse().ok()?, in_last: in_last.parse().ok()? };
     entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes };
     if *origin != "-" {
@@ -162,14 +198,16 @@ mod tests {
             bytes: Some(100),
             ..open.clone()
         };
-        let text = encode(&run, [&open, &kept].into_iter());
-        let (parsed_run, entries) = parse(Path::new("f"), text.as_bytes(), 0).unwrap();
-        assert_eq!(encode(&parsed_run, entries.iter()), text);
-        assert_eq!((entries[1].offsets, entries[1].end), (kept.offsets, kept.end));
+        let starts = SavedStarts::from([((manifest.topic, PartitionIndex(4)), start)]);
+        let text = encode(&run, [&open, &kept].into_iter(), &starts);
+        let parsed = parse(Path::new("f"), text.as_bytes(), 0).unwrap();
+        assert_eq!(encode(&parsed.run, parsed.entries.iter(), &parsed.starts_without_copy), text);
+        assert_eq!((parsed.entries[1].offsets, parsed.entries[1].end), (kept.offsets, kept.end));
+        assert_eq!(parsed.starts_without_copy, starts);
 
         let inexact = Entry { end: kept.end.map(|end| EndEstimate { at_least: LogEnd::EMPTY, ..end }), ..kept };
-        let (_, entries) = parse(Path::new("f"), encode(&run, [&inexact].into_iter()).as_bytes(), 0).unwrap();
-        assert_eq!(entries[0].end, None, "a restart must not make an end exact");
+        let parsed = parse(Path::new("f"), encode(&run, [&inexact].into_iter(), &starts).as_bytes(), 0).unwrap();
+        assert_eq!(parsed.entries[0].end, None, "a restart must not make an end exact");
 
         for position in 0..text.len() {
             let mut flipped = text.clone().into_bytes();

@@ -26,6 +26,7 @@ use crate::log::{
     DirMeta, FoundManifest, Generation, LastShutdown, LogDir, LogError, Manifest, Occupant, PartitionDirEntry,
     TxnIndexCount,
 };
+use crate::metadata::saved_start::{SavedStart, SavedStarts};
 
 /// The contents of one disk.
 #[derive(Default)]
@@ -36,6 +37,7 @@ pub(super) struct DiskContents {
     /// The cluster that last used the disk, if that is not the node's cluster.
     pub other_bootstrap: Option<BootstrapId>,
     saved: Vec<Entry>,
+    starts_without_copy: SavedStarts,
     found: Vec<FoundLog>,
 }
 
@@ -79,8 +81,10 @@ pub(super) fn read_disk(
     dir.reserve_spare();
     dir.measure_space();
     if let Some(bytes) = files.read_checkpoint()? {
-        let (run, saved) = checkpoint::parse(&files.checkpoint_path(), &bytes, disk)?;
-        (contents.run, contents.saved) = (Some(run), saved);
+        let parsed = checkpoint::parse(&files.checkpoint_path(), &bytes, disk)?;
+        contents.run = Some(parsed.run);
+        contents.saved = parsed.entries;
+        contents.starts_without_copy = parsed.starts_without_copy;
     }
     for PartitionDirEntry { topic, partition, .. } in files.delete_futures()? {
         warn!(event = "log_move.interrupted", topic, %partition, "deleted a copy that a move has left behind");
@@ -115,11 +119,12 @@ impl DiskContents {
 
 /// Matches the directories of all disks with the lines of all checkpoints.
 pub(super) fn build_catalog(world: &World, dirs: &[Dir], disks: &mut [DiskContents], meta: &DirMeta) -> Catalog {
+    let catalog = Catalog::new(dirs.len(), recall_starts(disks));
     let mut saved: BTreeMap<(PartitionIndex, Arc<str>), Vec<Entry>> = BTreeMap::new();
     for entry in disks.iter_mut().flat_map(|contents| std::mem::take(&mut contents.saved)) {
         saved.entry((entry.manifest.partition, Arc::clone(&entry.name))).or_default().push(entry);
     }
-    let mut scan = Scan { world, dirs, saved, catalog: Catalog::new(dirs.len()) };
+    let mut scan = Scan { world, dirs, saved, catalog };
     let mut unmatched: Vec<FoundLog> = disks.iter_mut().flat_map(|it| std::mem::take(&mut it.found)).collect();
 
     // Certain matches come first, so that a less certain one cannot take another directory's line.
@@ -148,6 +153,20 @@ pub(super) fn build_catalog(world: &World, dirs: &[Dir], disks: &mut [DiskConten
         }
     }
     catalog
+}
+
+/// Returns the latest start of each partition in any line of any checkpoint.
+fn recall_starts(disks: &[DiskContents]) -> SavedStarts {
+    let mut starts = SavedStarts::new();
+    for contents in disks {
+        let of_copies = contents.saved.iter().map(|entry| (entry.key(), entry.offsets.start));
+        let others = contents.starts_without_copy.iter().map(|(key, start)| (*key, *start));
+        for (key, start) in of_copies.chain(others).filter(|(_, start)| *start != SavedStart::NONE) {
+            let latest = starts.entry(key).or_insert(start);
+            *latest = start.max(*latest);
+        }
+    }
+    starts
 }
 
 impl FoundLog {

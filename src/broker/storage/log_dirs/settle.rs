@@ -18,7 +18,6 @@ use crate::broker::storage::copies::{Access, Assignment, Disposition, PartitionK
 use crate::log::{Generation, LastShutdown, LogDir, LogError, Occupant, PartitionDirEntry};
 use crate::metadata::Image;
 use crate::metadata::nodes::Strays;
-use crate::metadata::saved_start::SavedStart;
 
 /// The size in bytes of each deleted topic's copies in each log directory.
 pub(crate) type KeptSizes = BTreeMap<(PathBuf, TopicId), u64>;
@@ -403,9 +402,6 @@ impl LogDirs {
                 stray.has_unknown_start |= entry.is_start_unknown || is_disputed;
                 if start > other_start.unwrap_or(Offset(0)) {
                     stray.starts.insert(index, start);
-                }
-                if entry.offsets.start > stray.saved_starts.get(&index).copied().unwrap_or(SavedStart::NONE) {
-                    stray.saved_starts.insert(index, entry.offsets.start);
                 }
 
                 // An unreadable copy counts as empty, so that it is reported but not preferred as leader.

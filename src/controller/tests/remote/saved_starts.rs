@@ -1,15 +1,15 @@
-//! Tests of the starts that replicas report after a loss of the metadata (T6).
+//! Tests of the starts that brokers report after a loss of the metadata (T6).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{DISABLE, FIRST, Site, segments};
+use super::{CONFIRM, DISABLE, FIRST, Site, segments};
 use crate::base::ids::{LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionIndex, TopicId};
 use crate::controller::tests::world::World;
 use crate::controller::{AdoptStrays, Command, RejectionCode, RemoteAction};
 use crate::metadata::nodes::{LogReport, StrayTopic};
 use crate::metadata::remote::{LogRecovery, RemoteLog};
-use crate::metadata::saved_start::{SavedStart, TieringPhase};
+use crate::metadata::saved_start::{SavedStart, SavedStarts, TieringPhase};
 
 const END: LogEnd = LogEnd { epoch: LeaderEpoch(0), offset: Offset(60) };
 
@@ -21,14 +21,26 @@ fn placeholder(saved_start: SavedStart) -> RemoteLog {
     RemoteLog { recovery: Some(LogRecovery { saved_start, ..LogRecovery::default() }), ..RemoteLog::default() }
 }
 
-/// Reports both partitions of each topic.
+fn report_starts(site: &mut Site, node: i32, saved_starts: SavedStarts) {
+    let node = NodeId(node);
+    let epoch = site.world.epoch(node);
+    site.world.run_ok(Command::ReportSavedStarts { node, epoch, saved_starts: Arc::new(saved_starts) });
+}
+
+/// Reports the start and then the log of both partitions of each topic, as a broker does.
 fn report(site: &mut Site, node: i32, starts: &[(TopicId, SavedStart)]) {
+    let mut saved_starts = SavedStarts::new();
     let mut log_reports = BTreeMap::new();
     for (topic, saved_start) in starts.iter().copied() {
         let leader_epoch = site.state(topic).leader_epoch;
-        let report = LogReport { leader_epoch, state: LogState::Intact, end: Some(END), saved_start };
-        log_reports.extend([FIRST, PartitionIndex(1)].map(|index| ((topic, index), report)));
+        for key in [(topic, FIRST), (topic, PartitionIndex(1))] {
+            saved_starts.insert(key, saved_start);
+            log_reports.insert(key, LogReport { leader_epoch, state: LogState::Intact, end: Some(END) });
+        }
     }
+    saved_starts.retain(|_, start| *start != SavedStart::NONE);
+    report_starts(site, node, saved_starts);
+
     let node = NodeId(node);
     site.apply(&Command::ReportLogs { node, epoch: site.world.epoch(node), log_reports: Arc::new(log_reports) });
 }
@@ -53,7 +65,7 @@ fn the_latest_saved_start_counts_whichever_replica_has_it() {
         assert_eq!(site.log(orders).unwrap().recovery.unwrap().saved_start, expected, "{first:?} and {second:?}");
 
         // Only the leader can check whether the start applies to its records.
-        site.apply(&site.change(orders, RemoteAction::Confirm));
+        site.apply(&site.change(orders, CONFIRM));
         assert_eq!(site.log(orders), Some(log));
     }
 }
@@ -67,8 +79,30 @@ fn a_replica_that_was_tiered_begins_a_search_even_if_no_broker_has_a_store() {
     site.start_with(1, |registration| registration.has_remote_store = false);
 
     let saved_start = tiered(0, 10);
-    report(&mut site, 1, &[(orders, saved_start), (plain, SavedStart { tiering: TieringPhase::Ended, ..saved_start })]);
-    assert_eq!((site.log(orders), site.log(plain)), (Some(placeholder(saved_start)), None));
+    let ended = SavedStart { tiering: TieringPhase::Ended, ..saved_start };
+    report(&mut site, 1, &[(orders, saved_start), (plain, ended)]);
+    assert_eq!(site.log(orders), Some(placeholder(saved_start)));
+    assert_eq!(site.log(plain), Some(RemoteLog::removed(None)));
+
+    // A search that begins after the report must respect it too.
+    site.start(2);
+    assert_eq!(site.log(plain), Some(placeholder(ended)));
+}
+
+#[test]
+fn a_start_that_is_reported_after_the_election_changes_no_log() {
+    let mut site = Site::new();
+    let orders = site.create_uploaded("orders");
+    site.world.recover(&[]);
+    for node in [1, 2] {
+        site.start(node);
+        report(&mut site, node, &[(orders, tiered(0, 10))]);
+    }
+    let log = site.log(orders);
+    assert!(!site.world.image.may_lack_start((orders, FIRST)));
+
+    report_starts(&mut site, 1, SavedStarts::from([((orders, FIRST), tiered(0, 30))]));
+    assert_eq!(site.log(orders), log);
 }
 
 #[test]
@@ -108,7 +142,7 @@ fn giving_up_remote_records_leaves_the_saved_start_for_the_leader_to_apply() {
         site.ignore(&site.change(orders, adoption));
 
         site.apply(&site.change(orders, RemoteAction::AdvanceStart(Offset(30))));
-        site.apply(&site.change(orders, RemoteAction::Confirm));
+        site.apply(&site.change(orders, CONFIRM));
         assert_eq!(site.log(orders), Some(RemoteLog { start: Offset(30), ..log.confirmed() }));
     }
 }
@@ -128,7 +162,7 @@ fn a_placeholder_leaves_a_removed_log_if_the_store_may_have_records() {
 
     // Only an operator's order gives the log a version, which lets the keeper delete the earlier objects.
     for (topic, expected) in [(plain, None), (skipped, Some((true, true))), (known, Some((true, false)))] {
-        site.apply(&site.change(topic, RemoteAction::Confirm));
+        site.apply(&site.change(topic, CONFIRM));
         assert_eq!(site.log(topic).map(|log| (log.is_removed, log.version.is_some())), expected);
     }
 }
@@ -147,26 +181,26 @@ fn an_order_to_give_up_remote_records_also_covers_a_search_that_a_later_report_b
 }
 
 #[test]
-fn an_adopted_partition_gets_the_latest_start_of_its_strays() {
+fn an_adopted_partition_gets_the_latest_start_even_of_a_broker_without_a_stray() {
     let mut site = Site::new();
     let topic = site.create("orders", &[]);
     let index = PartitionIndex(2);
-    for (node, offset) in [(NodeId(1), 10), (NodeId(2), 30)] {
-        let stray = StrayTopic {
-            name: "orders".to_owned(),
-            partitions: BTreeMap::from([(index, END)]),
-            saved_starts: BTreeMap::from([(index, tiered(7, offset))]),
-            ..StrayTopic::default()
-        };
-        let strays = Arc::new(BTreeMap::from([(topic, stray)]));
-        site.apply(&Command::ReportStrays { node, epoch: site.world.epoch(node), strays });
-    }
+    let node = NodeId(1);
+    let stray = StrayTopic { name: "orders".to_owned(), partitions: [(index, END)].into(), ..StrayTopic::default() };
+    let strays = Arc::new(BTreeMap::from([(topic, stray)]));
+    site.apply(&Command::ReportStrays { node, epoch: site.world.epoch(node), strays });
+
+    // The second node has lost its logs, including the only one of a further partition.
+    let lost = PartitionIndex(3);
+    report_starts(&mut site, 1, SavedStarts::from([((topic, index), tiered(6, 10))]));
+    report_starts(&mut site, 2, SavedStarts::from([index, lost].map(|index| ((topic, index), tiered(7, 30)))));
 
     let adoption =
         AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false, partitions: Some(3) };
     site.world.run_ok(Command::AdoptStrays(adoption));
     let expected = placeholder(tiered(7, 30));
     assert_eq!(site.world.image.remote().log(topic, index), Some(expected));
+    assert_eq!(site.world.image.remote().log(topic, lost), None);
 
     let state = site.world.image.topics().get(topic).unwrap().partition(index).unwrap().state;
     assert_eq!(state.unclean_epoch, Some(LeaderEpoch(8)));

@@ -2,17 +2,19 @@
 
 use std::fs;
 
+use dohle::kafka_wire::messages::metadata::MetadataRequest;
 use serde_json::Value;
 
-use super::replicas::start_three_nodes;
+use super::replicas::{move_to, start_three_nodes};
 use super::store::Store;
-use super::topic::{JOBS, SEGMENT_SETTINGS, Topic};
+use super::topic::{JOBS, LATEST, LATEST_TIERED, SEGMENT_SETTINGS, Topic};
 use super::{SETTINGS, claim, wait_for_adoption_request, wait_for_status};
 use crate::accidents::{CLUSTER_ID, delete_metadata};
 use crate::clients::create_topic;
 use crate::clients::mirroring::topics::trim;
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at, wait_for_output};
+use crate::kafka_api::WireClient;
 use crate::process::poll_until;
 
 const SWITCH_OFF: &str = "--config remote.storage.enable=false --config remote.log.delete.on.disable=true --yes";
@@ -112,6 +114,12 @@ fn restore_quorum(cluster: &mut Cluster, backup: &str) {
     restore_and_restart(cluster, backup);
 }
 
+/// Waits until the three nodes are unfenced, which they are only after their reports.
+fn wait_until_active(cluster: &Cluster) {
+    let count_brokers = || WireClient::connect(cluster.kafka(1)).call(12, &MetadataRequest::default()).brokers.len();
+    poll_until("all brokers are active", count_brokers, |count| *count == 3);
+}
+
 /// Deletes the first five records while node 2 is away, and restores a backup in which that node leads.
 fn trim_and_restore(cluster: &mut Cluster) {
     let backup = back_up(cluster, "backup");
@@ -200,6 +208,73 @@ fn a_follower_saves_a_deletion_after_tiering_was_switched_off() {
     restore_quorum(&mut cluster, &backup);
     (2..=3).for_each(|node| cluster.restart(node));
     topic.wait_for_start(topic.tail() + 5);
+}
+
+#[test]
+fn a_deletion_survives_on_a_broker_that_has_neither_the_log_nor_a_replica_in_the_backup() {
+    let store = Store::new();
+    let mut cluster = start_three_nodes(&store, &[2]);
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(3);
+    topic.wait_until_tiered();
+    let backup = back_up(&cluster, "backup");
+
+    move_to(&cluster, [1, 2, 3]);
+    trim(&cluster, JOBS, 5);
+    (1..=3).for_each(|node| cluster.kill(node));
+
+    // Only a line in the first node's checkpoint remains of the deletion, and the store has the first two batches.
+    (1..=3).for_each(|node| fs::remove_dir_all(cluster.partition_dir(node, "jobs-0")).unwrap());
+    let find_checkpoint = |node| cluster.partition_dir(node, "jobs-0").with_file_name("checkpoint");
+    [2, 3].into_iter().for_each(|node| fs::remove_file(find_checkpoint(node)).unwrap());
+    topic.batches.pop();
+
+    // The first attempt makes the node drop its record of the lost log. The start must outlive that.
+    restore_quorum(&mut cluster, &backup);
+    cluster.stop(1);
+    restore_and_restart(&mut cluster, &backup);
+    (2..=3).for_each(|node| cluster.restart(node));
+    wait_until_active(&cluster);
+    let elect = || dohle(&cluster, 1, "partition elect jobs-0 --unclean --yes");
+    poll_until("the partition has a leader", || (elect(), topic.connect_to_leader().is_some()), |(_, it)| *it);
+    topic.wait_for_start(5);
+}
+
+#[test]
+fn a_list_that_a_compacted_topic_has_declined_is_not_adopted_when_tiering_is_switched_on() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    wait_for_status(&cluster, "the cluster has a directory", |status| status["ownership"] == "sole");
+    let alter = |cluster: &Cluster, config: &str| {
+        wait_for_output(cluster, 1, &format!("topic alter {JOBS} --config {config} --yes"), 0, "");
+    };
+    back_up_plain_topic(&cluster);
+    alter(&cluster, "cleanup.policy=compact");
+    let backup = back_up(&cluster, "compacted-backup");
+    alter(&cluster, "cleanup.policy=delete --config local.retention.ms=-2 --config remote.storage.enable=true");
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(3);
+    topic.wait_for_offset(LATEST_TIERED, topic.tail() - 1);
+
+    // Without the checkpoint, nothing but the store shows that the topic was tiered.
+    cluster.stop(1);
+    fs::remove_file(cluster.partition_dir(1, "jobs-0").with_file_name("checkpoint")).unwrap();
+    let old_segments = store.list_with("log");
+    let lists = store.list_with("list");
+    let saved_lists: Vec<_> = lists.iter().map(|list| fs::read(list).unwrap()).collect();
+    restore_and_restart(&mut cluster, &backup);
+    topic.wait_for_offset(LATEST, topic.end());
+
+    // The claim does not see the lists, so its takeover does not reject them.
+    lists.iter().for_each(|list| fs::remove_file(list).unwrap());
+    claim(&cluster, "remote claim --yes");
+    lists.iter().zip(saved_lists).for_each(|(list, bytes)| fs::write(list, bytes).unwrap());
+
+    // Compaction could have removed records since, so the leader must upload its own log.
+    alter(&cluster, "cleanup.policy=delete --config local.retention.ms=-2 --config remote.storage.enable=true");
+    topic.wait_for_offset(LATEST_TIERED, topic.tail() - 1);
+    let new_segments = store.list_with("log").into_iter().filter(|segment| !old_segments.contains(segment));
+    assert_ne!(new_segments.count(), 0, "the old list was adopted");
 }
 
 #[test]

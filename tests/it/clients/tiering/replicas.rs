@@ -53,7 +53,7 @@ pub(super) fn start_three_nodes(store: &Store, replicas: &[i32]) -> Cluster {
 
 /// Gives the partition these replicas, and waits until all are in sync and the first one leads.
 #[track_caller]
-fn move_to(cluster: &Cluster, replicas: [i32; 3]) {
+pub(super) fn move_to(cluster: &Cluster, replicas: [i32; 3]) {
     let mut wire = WireClient::connect(cluster.kafka(1));
     reassign(&mut wire, JOBS, vec![replicas.to_vec()]);
     poll_until("the first node knows the replicas", || wire.partition(JOBS).replica_nodes, |found| *found == replicas);
