@@ -166,7 +166,7 @@ fn flush(broker: &Broker, partition: &Arc<Partition>) {
         // After a lack of resources, the partition has already logged it and scheduled another flush.
         Ok(()) | Err(PartitionError::OutOfResources) => {}
         Err(PartitionError::NoSpace) => partition.on_disk_full(),
-        Err(_) if partition.is_removed() || *broker.0.stopping.borrow() => {} // the log was deleted or closed
+        Err(_) if partition.is_out_of_use() || *broker.0.stopping.borrow() => {}
         Err(error) => {
             let topic = &partition.name;
             let index = partition.index;
@@ -264,7 +264,7 @@ async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch:
 /// Handles a failed truncation or log reset. The replica reconnects to its leader after a pause. If the log directory
 /// is full, the replica waits for free space instead.
 fn on_truncation_failed(partition: &Arc<Partition>, error: &PartitionError) {
-    if partition.is_removed() {
+    if partition.is_out_of_use() {
         return;
     }
     match error {

@@ -162,6 +162,7 @@ impl Log {
 
         // A later write would not be covered by the flush, although the log is recorded as closed.
         self.failed = Some("the log was closed".into());
+        self.is_closed = true;
         Ok(flush)
     }
 

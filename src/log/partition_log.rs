@@ -82,6 +82,7 @@ pub struct Log {
     /// Whether the log is being copied to another log directory.
     pub(super) is_moving: bool,
     pub(super) failed: Option<Arc<str>>,
+    pub(super) is_closed: bool,
 }
 
 impl Log {
@@ -126,6 +127,7 @@ impl Log {
             is_dir_durable: false,
             is_moving: false,
             failed: None,
+            is_closed: false,
         }
     }
 
@@ -442,6 +444,11 @@ impl Log {
 
     pub(crate) fn is_removed(&self) -> bool {
         self.dir.disk.is_revoked()
+    }
+
+    /// Returns whether the log was closed or removed. It then rejects calls although nothing has failed.
+    pub(crate) fn is_out_of_use(&self) -> bool {
+        self.is_closed || self.is_removed()
     }
 
     /// Runs a write. A non-retriable error leaves the file contents unknown, so it marks the log as failed.

@@ -208,10 +208,10 @@ async fn continue_pass(
     AfterStep { job, obsolete }
 }
 
-fn log_failure(partition: &Partition, error: &dyn Display) {
+pub(super) fn log_failure(partition: &Partition, error: &dyn Display) {
     let topic = &partition.name;
     let index = partition.index;
-    if !partition.is_removed() {
+    if !partition.is_out_of_use() {
         warn!(event = "log.compaction_failed", topic = %topic, partition = %index, %error, "log compaction failed");
     }
 }

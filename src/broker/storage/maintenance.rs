@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::compaction::CleanerSettings;
+use super::compaction::{self, CleanerSettings};
 use super::copies::PartitionKey;
 use super::log_dirs::DiskIndex;
 use crate::base::executor::Worker;
@@ -206,6 +206,9 @@ fn recheck_damage(broker: &Broker, partition: &Arc<Partition>) -> Option<Duratio
 
 fn expire(partition: &Arc<Partition>) -> bool {
     partition.enforce_retention().unwrap_or_else(|error| {
+        if partition.is_out_of_use() {
+            return false;
+        }
         let topic = &partition.name;
         let index = partition.index;
         warn!(
@@ -223,9 +226,7 @@ fn dirty_range(partition: &Arc<Partition>) -> Option<(Arc<Partition>, DirtyRange
     match partition.dirty_range() {
         Ok(range) => range.map(|range| (Arc::clone(partition), range)),
         Err(error) => {
-            let topic = &partition.name;
-            let index = partition.index;
-            warn!(event = "log.compaction_failed", topic = %topic, partition = %index, %error, "log compaction failed");
+            compaction::log_failure(partition, &error);
             None
         }
     }
@@ -239,6 +240,7 @@ fn delete_segments(partition: &Partition, start: Offset) -> Option<(DeletedFiles
             info!(event = "log.segments_deleted", topic = %topic, partition = %index, %start, "deleted old segments");
             Some((obsolete, delay))
         }
+        Err(_) if partition.is_out_of_use() => None,
         Err(error) => {
             warn!(
                 event = "log.maintenance_failed",

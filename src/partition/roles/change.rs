@@ -76,6 +76,11 @@ impl Partition {
         self.lock().log.is_removed()
     }
 
+    /// Returns whether the log was closed or removed. Jobs that were queued before then fail, which needs no report.
+    pub fn is_out_of_use(&self) -> bool {
+        self.lock().log.is_out_of_use()
+    }
+
     /// Notifies the leader state machine that the status of broker `id` changed in the metadata.
     pub fn on_broker_changed(self: &Arc<Self>, id: NodeId, status: BrokerStatus) {
         let now = self.context.now();

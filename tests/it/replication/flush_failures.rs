@@ -48,3 +48,18 @@ fn closing_a_log_waits_for_a_running_flush_and_reports_its_failure() {
     });
     assert!(closed.recv_timeout(TIMEOUT).unwrap().is_err(), "the log was closed cleanly after a failed flush");
 }
+
+/// The broker closes the log of a deleted topic before it removes it, and a queued flush can run between the two steps.
+#[test]
+fn a_closed_log_is_out_of_use_before_it_is_removed() {
+    let cluster = Cluster::new(1);
+    cluster.create(0);
+    cluster.elect(0, 1, 0);
+    let partition = cluster.broker(1).partition(0);
+    cluster.broker(1).produce(0, 1, 100, Acks::Leader);
+    assert!(!partition.is_out_of_use());
+
+    partition.close().unwrap();
+    assert!(partition.flush(|error| panic!("a closed log must not fail its disk: {error}")).is_err());
+    assert!(partition.is_out_of_use());
+}

@@ -127,7 +127,7 @@ impl LogDirs {
         };
         partition.set_moving(false);
         if let Err(error) = &result
-            && !partition.is_removed()
+            && !partition.is_out_of_use()
         {
             warn!(event = "log_move.cleanup_failed", %error, "failed to clean up after a move");
         }
