@@ -196,7 +196,7 @@ pub enum Command {
         epoch: BrokerEpoch,
         strays: Arc<Strays>,
     },
-    /// Reports the starts that a node has saved and the metadata may lack. Replaces the node's previous report.
+    /// Reports starts that a node has saved and the metadata may lack. An empty report clears the earlier ones.
     ReportSavedStarts {
         node: NodeId,
         epoch: BrokerEpoch,

@@ -2,7 +2,7 @@
 
 use super::draft::Draft;
 use super::placement::{self, Assignment};
-use super::{Rejection, RejectionCode, deleted_topics, elections, mirror_guards};
+use super::{Rejection, RejectionCode, deleted_topics, elections, mirror_guards, remote_recovery};
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::metadata::MetadataRecord;
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
@@ -102,9 +102,10 @@ pub(super) fn expand(draft: &mut Draft<'_>, request: &NewPartitions) -> Result<(
         }
     };
     let mut partitions = assignment.into_partitions(draft.image(), id);
-    elections::skip_lost_epochs(draft, &mut partitions);
-    deleted_topics::skip_foreign_epochs(draft.image(), id, &mut partitions);
     let first = PartitionIndex(current as i32);
+    elections::skip_lost_epochs(draft, &mut partitions);
+    remote_recovery::skip_saved_epochs(draft.image(), id, first, &mut partitions);
+    deleted_topics::skip_foreign_epochs(draft.image(), id, &mut partitions);
     draft.record(MetadataRecord::PartitionsCreated { topic: id, first, partitions });
 
     // Lost metadata may have added the same partitions, whose records may then be only in the store.

@@ -19,7 +19,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::draft::Draft;
-use super::{NewTopic, Rejection, RejectionCode, deleted_topics, remote_store, topics};
+use super::{NewTopic, Rejection, RejectionCode, deleted_topics, remote_recovery, remote_store, topics};
 use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
 use crate::metadata::configs::{ConfigName, ConfigScope, ConfigValue, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
@@ -177,6 +177,9 @@ pub(super) fn expect_lost_logs(draft: &mut Draft<'_>, topic: TopicId, first: Par
         remote_store::withdraw_acceptance(draft);
         let logs = draft.image().unknown_remote_logs(topic, first);
         draft.record_remote_logs(topic, logs);
+        remote_recovery::record_saved_starts(draft, |image, id, index| {
+            id == topic && index >= first && image.remote().live_log(id, index).is_some()
+        });
     }
 }
 

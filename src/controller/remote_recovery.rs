@@ -9,26 +9,37 @@ use std::sync::Arc;
 use super::Rejection;
 use super::draft::Draft;
 use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
+use crate::metadata::partitions::Partition;
 use crate::metadata::remote::{LogRecovery, RemoteLog};
 use crate::metadata::saved_start::{SavedStart, SavedStarts};
 use crate::metadata::{Image, MetadataRecord};
 
+/// Adds to the starts that a node has reported, or clears them if there are no `saved_starts`.
 pub(super) fn report_saved_starts(
     draft: &mut Draft<'_>,
     node: NodeId,
     epoch: BrokerEpoch,
     saved_starts: &Arc<SavedStarts>,
 ) -> Result<(), Rejection> {
-    if draft.node(node, epoch)?.saved_starts != *saved_starts {
+    let known = &draft.node(node, epoch)?.saved_starts;
+    let is_known = saved_starts.iter().all(|(key, start)| known.get(key) == Some(start));
+    if !is_known || saved_starts.is_empty() != known.is_empty() {
         draft.record(MetadataRecord::NodeSavedStarts { node, saved_starts: Arc::clone(saved_starts) });
         record_awaited_starts(draft);
     }
     Ok(())
 }
 
-/// Returns the latest start that any node has reported for a partition.
-pub(super) fn find_saved_start(image: &Image, topic: TopicId, index: PartitionIndex) -> Option<SavedStart> {
-    image.nodes().iter().filter_map(|node| node.saved_starts.get(&(topic, index))).copied().max()
+/// Raises the initial leader epochs of the new partitions from `first` on above those of their reported starts. Such a
+/// start is from lost metadata, and must not delete the records that are written from now on.
+pub(super) fn skip_saved_epochs(image: &Image, topic: TopicId, first: PartitionIndex, partitions: &mut [Partition]) {
+    for (index, partition) in (first.0..).map(PartitionIndex).zip(partitions) {
+        let reported = image.nodes().iter().filter_map(|node| node.saved_starts.get(&(topic, index)));
+        if let Some(latest) = reported.max().filter(|start| start.leader_epoch >= partition.state.leader_epoch) {
+            partition.state.leader_epoch = latest.leader_epoch.next();
+            partition.state.unclean_epoch = Some(partition.state.leader_epoch);
+        }
+    }
 }
 
 /// Records the reported starts of the partitions that await a recovery. A later report does not count, because the
@@ -46,24 +57,28 @@ pub(super) fn record_saved_starts(
     is_selected: impl Fn(&Image, TopicId, PartitionIndex) -> bool,
 ) {
     let image = draft.image();
-    let mut changed: BTreeMap<TopicId, BTreeMap<PartitionIndex, Option<RemoteLog>>> = BTreeMap::new();
-    for (&(topic, index), &saved_start) in image.nodes().iter().flat_map(|node| node.saved_starts.iter()) {
-        if !is_selected(image, topic, index) {
-            continue;
+    let mut reports: BTreeMap<(TopicId, PartitionIndex), Vec<SavedStart>> = BTreeMap::new();
+    for (&(topic, index), &start) in image.nodes().iter().flat_map(|node| node.saved_starts.iter()) {
+        if is_selected(image, topic, index) {
+            reports.entry((topic, index)).or_default().push(start);
         }
-        let pending = changed.get(&topic).and_then(|logs| *logs.get(&index)?);
-        let current = pending.or_else(|| image.remote().log(topic, index));
-        let log = match current.filter(|log| !log.is_removed) {
+    }
+
+    let mut changed: BTreeMap<TopicId, Vec<(PartitionIndex, Option<RemoteLog>)>> = BTreeMap::new();
+    for ((topic, index), starts) in reports {
+        let current = image.remote().log(topic, index);
+        let mut log = match current.filter(|log| !log.is_removed) {
             Some(live) => live,
             // This begins a search where the recovered metadata expects none, as when no broker has the store's URL.
-            None if saved_start.is_tiered() => image.placeholder(topic, index),
+            None if starts.iter().any(|start| start.is_tiered()) => image.placeholder(topic, index),
             // Tiering had ended, and no leader will search. The lists that remain must not be adopted later either.
             None => current.unwrap_or(RemoteLog::removed(None)),
         };
-        let raise = |it: LogRecovery| LogRecovery { saved_start: saved_start.max(it.saved_start), ..it };
-        let next = Some(RemoteLog { recovery: log.recovery.map(raise), ..log });
-        if next != current {
-            changed.entry(topic).or_default().insert(index, next);
+        if let Some(recovery) = &mut log.recovery {
+            recovery.saved_start = starts.into_iter().fold(recovery.saved_start, SavedStart::max);
+        }
+        if Some(log) != current {
+            changed.entry(topic).or_default().push((index, Some(log)));
         }
     }
     for (topic, logs) in changed {

@@ -71,11 +71,12 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     }
     let existing = image.topics().get(topic);
     let first = PartitionIndex(existing.map_or(0, Topic::partition_count) as i32);
-    let mut partitions = build_partitions(image, topic, &holders, first)?;
+    let mut partitions = build_partitions(&holders, first)?;
     if !partitions.is_empty() && !request.allow_deleted_records {
         check_starts(&holders)?;
     }
     elections::skip_lost_epochs(draft, &mut partitions);
+    remote_recovery::skip_saved_epochs(image, topic, first, &mut partitions);
     super::deleted_topics::skip_foreign_epochs(image, topic, &mut partitions);
     match existing {
         Some(existing) if partitions.is_empty() || request.name.is_some() || !request.configs.is_empty() => {
@@ -102,9 +103,6 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     // The settings of an existing topic may be older than these logs, and the request cannot correct them.
     if first.0 > 0 || draft.image().configs().is_tiering_enabled(topic) {
         remote::expect_lost_logs(draft, topic, first);
-        remote_recovery::record_saved_starts(draft, |image, id, index| {
-            id == topic && index >= first && image.topics().get(id).is_some_and(|it| it.partition(index).is_some())
-        });
     }
     super::schema_registry::configure_topic(draft);
     Ok(())
@@ -228,12 +226,7 @@ fn find_holders(image: &Image, topic: TopicId) -> Result<Vec<(NodeId, &StrayTopi
 
 /// Builds partitions, from index `first` on, for logs that the cluster metadata does not list. Each partition's most
 /// complete replica becomes its leader, with a leader epoch higher than every epoch in the partition's logs.
-fn build_partitions(
-    image: &Image,
-    topic: TopicId,
-    holders: &[(NodeId, &StrayTopic)],
-    first: PartitionIndex,
-) -> Result<Vec<Partition>, Rejection> {
+fn build_partitions(holders: &[(NodeId, &StrayTopic)], first: PartitionIndex) -> Result<Vec<Partition>, Rejection> {
     let mut replicas: BTreeMap<PartitionIndex, Candidates> = BTreeMap::new();
     for (node, stray) in holders {
         for (index, end) in stray.partitions.range(first..) {
@@ -247,10 +240,7 @@ fn build_partitions(
         }
         replicas.sort_unstable();
         let (Reverse((best, _)), leader) = replicas[0];
-
-        // A saved start can have a later epoch than any record, and must not apply to the records that follow.
-        let saved = remote_recovery::find_saved_start(image, topic, index);
-        let leader_epoch = saved.map_or(best.epoch, |start| start.leader_epoch.max(best.epoch)).next();
+        let leader_epoch = best.epoch.next();
         let state = PartitionState {
             isr: ReplicaSet::at(0),
             leader: Some(leader),

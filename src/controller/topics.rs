@@ -5,7 +5,7 @@
 
 use super::draft::{ConfigValues, Draft};
 use super::placement::{self, Assignment};
-use super::{Rejection, RejectionCode, configs, deleted_topics, remote_guards, schema_registry};
+use super::{Rejection, RejectionCode, configs, deleted_topics, remote_guards, remote_recovery, schema_registry};
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::metadata::configs::{ConfigName, ConfigScope, ConfigValue};
 use crate::metadata::foreign_epochs::ForeignEpochs;
@@ -162,6 +162,7 @@ fn create_one(
     for partition in &mut partitions {
         partition.state.leader_epoch = partition.state.leader_epoch.max(leader_epoch);
     }
+    remote_recovery::skip_saved_epochs(draft.image(), id, PartitionIndex(0), &mut partitions);
     deleted_topics::skip_foreign_epochs(draft.image(), id, &mut partitions);
     draft.record(MetadataRecord::PartitionsCreated { topic: id, first: PartitionIndex(0), partitions });
     Ok(TopicSummary { id, partitions: size.partitions, replication_factor: size.replication_factor })

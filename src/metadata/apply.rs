@@ -15,6 +15,7 @@ use super::nodes::{BootKind, Node, NodeState, Registration, node_id_digest};
 use super::partitions::Partition;
 use super::quotas::{QuotaEntity, QuotaKind, QuotaValue};
 use super::record::{MetadataBatch, MetadataRecord, PartitionChange};
+use super::saved_start::SavedStarts;
 use super::security::SecurityStage;
 use super::topics::{Topic, partition_digest, tombstone_digest};
 use super::users::{ScramCredential, ScramMechanism};
@@ -110,9 +111,7 @@ impl Image {
                 self.change_node(*node, |it| it.has_schema_registry = *is_enabled)
             }
             MetadataRecord::NodeStrays { node, strays } => self.change_node(*node, |it| it.strays = Arc::clone(strays)),
-            MetadataRecord::NodeSavedStarts { node, saved_starts } => {
-                self.change_node(*node, |it| it.saved_starts = Arc::clone(saved_starts))
-            }
+            MetadataRecord::NodeSavedStarts { node, saved_starts } => self.add_saved_starts(*node, saved_starts),
             MetadataRecord::NodeLogReports { node, log_reports } => {
                 self.change_node(*node, |it| it.log_reports = Arc::clone(log_reports))
             }
@@ -261,6 +260,17 @@ impl Image {
         let node = self.nodes.get(id).ok_or("the node is not registered")?;
         require(node.epoch == epoch, "the broker epoch does not match")?;
         self.change_node(id, |it| (it.full_log_dirs, it.failed_log_dirs) = (full.to_vec(), failed.to_vec()))
+    }
+
+    /// Adds to a node's saved starts, which arrive in parts. An empty part clears them.
+    fn add_saved_starts(&mut self, id: NodeId, added: &SavedStarts) -> Result<(), Violation> {
+        self.change_node(id, |node| {
+            if added.is_empty() {
+                node.saved_starts = Arc::default();
+            } else {
+                Arc::make_mut(&mut node.saved_starts).extend(added);
+            }
+        })
     }
 
     fn change_node(&mut self, id: NodeId, change: impl FnOnce(&mut Node)) -> Result<(), Violation> {

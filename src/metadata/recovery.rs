@@ -39,6 +39,8 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
     let kept = snapshot::records(image).filter_map(|mut record| {
         match &mut record {
             MetadataRecord::NodeUnfenced { .. } | MetadataRecord::NodeShuttingDown { .. } => return None,
+            // These may be out of date, and every broker reports them again.
+            MetadataRecord::NodeSavedStarts { .. } => return None,
             MetadataRecord::PartitionsCreated { partitions, .. } => {
                 partitions.iter_mut().for_each(|partition| await_recovery(partition, next.epoch()));
             }

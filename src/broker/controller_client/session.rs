@@ -28,6 +28,7 @@ use crate::grpc::controller as proto;
 use crate::metadata::Image;
 use crate::metadata::configs::{ConfigScope, UNCLEAN_LEADER_ELECTION};
 use crate::metadata::nodes::Node;
+use crate::metadata::saved_start::SavedStarts;
 use crate::peer_transport::limits::MAX_PROBES;
 use crate::peer_transport::{LivenessResult, Prober};
 
@@ -39,6 +40,9 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Capacity of the queue of outgoing messages in a heartbeat session between a broker and a controller.
 const MAX_QUEUED_SESSION_MESSAGES: usize = 8;
+
+/// Each reported start can change a remote log, and the changes of one command must fit into a metadata entry.
+const MAX_STARTS_PER_REPORT: usize = 5_000;
 
 /// Registers the broker and keeps it unfenced. On shutdown, tries to notify every controller before returning.
 pub(crate) async fn run(broker: Broker, previous_epoch: Option<BrokerEpoch>) {
@@ -218,14 +222,22 @@ async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Re
 /// Reports the starts in the checkpoints that the metadata may lack (T6).
 async fn report_saved_starts(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
     let Some(me) = own_registration(broker, image, epoch) else { return Ok(()) };
-    let saved_starts = broker.storage().log_dirs.review_recalled_starts(image);
-
-    // No start is added during a run. Obsolete ones are harmless, so they are cleared only when none is left.
-    if saved_starts.is_empty() == me.saved_starts.is_empty() {
-        return Ok(());
+    let needed = broker.storage().log_dirs.review_recalled_starts(image);
+    let unreported: Vec<_> = needed.iter().filter(|(key, _)| !me.saved_starts.contains_key(key)).collect();
+    let mut reports: Vec<SavedStarts> = Vec::new();
+    for part in unreported.chunks(MAX_STARTS_PER_REPORT) {
+        reports.push(part.iter().map(|(key, start)| (**key, **start)).collect());
     }
-    let request = Command::ReportSavedStarts { node: me.id, epoch, saved_starts };
-    broker.submit(&request, &broker_origin("ReportSavedStarts"), COMMAND_TIMEOUT).await.map(drop)
+
+    // The controller ignores obsolete starts, so clear them only once none is needed, not after every election.
+    if needed.is_empty() && !me.saved_starts.is_empty() {
+        reports.push(SavedStarts::new());
+    }
+    for report in reports {
+        let request = Command::ReportSavedStarts { node: me.id, epoch, saved_starts: Arc::new(report) };
+        broker.submit(&request, &broker_origin("ReportSavedStarts"), COMMAND_TIMEOUT).await?;
+    }
+    Ok(())
 }
 
 /// Reports the log of each leaderless local replica to the controller, unless the metadata has that report already.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::{CONFIRM, DISABLE, FIRST, Site, segments};
 use crate::base::ids::{LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionIndex, TopicId};
 use crate::controller::tests::world::World;
-use crate::controller::{AdoptStrays, Command, RejectionCode, RemoteAction};
+use crate::controller::{AdoptStrays, Command, CreatePartitions, NewPartitions, RejectionCode, RemoteAction};
 use crate::metadata::nodes::{LogReport, StrayTopic};
 use crate::metadata::remote::{LogRecovery, RemoteLog};
 use crate::metadata::saved_start::{SavedStart, SavedStarts, TieringPhase};
@@ -87,6 +87,47 @@ fn a_replica_that_was_tiered_begins_a_search_even_if_no_broker_has_a_store() {
     // A search that begins after the report must respect it too.
     site.start(2);
     assert_eq!(site.log(plain), Some(placeholder(ended)));
+}
+
+#[test]
+fn a_search_that_a_stale_report_begins_gets_the_latest_start() {
+    let mut site = Site { world: World::with_nodes(2) };
+    let orders = site.create("orders", &[]);
+    site.world.recover(&[]);
+    let latest = SavedStart::after_tiering(LeaderEpoch(0), Offset(25));
+    for (node, start) in [(1, latest), (2, tiered(0, 0))] {
+        site.start_with(node, |registration| registration.has_remote_store = false);
+        report_starts(&mut site, node, SavedStarts::from([((orders, FIRST), start)]));
+    }
+    assert_eq!(site.log(orders), Some(placeholder(latest)));
+}
+
+#[test]
+fn reports_add_up_until_an_empty_one_or_a_recovery() {
+    let mut site = Site::new();
+    let orders = site.create("orders", &[]);
+    let count = |site: &Site| site.world.image.nodes().get(NodeId(1)).unwrap().saved_starts.len();
+    let starts = |index| SavedStarts::from([((orders, PartitionIndex(index)), tiered(0, 10))]);
+    for (report, expected) in [(starts(2), 1), (starts(3), 2), (starts(2), 2), (SavedStarts::new(), 0), (starts(2), 1)]
+    {
+        report_starts(&mut site, 1, report);
+        assert_eq!(count(&site), expected);
+    }
+    site.world.recover(&[]);
+    assert_eq!(count(&site), 0);
+}
+
+#[test]
+fn a_partition_that_is_added_again_begins_after_the_epoch_of_its_saved_start() {
+    let mut site = Site::new();
+    let orders = site.create("orders", &[]);
+    let index = PartitionIndex(2);
+    report_starts(&mut site, 1, SavedStarts::from([((orders, index), tiered(5, 1000))]));
+
+    let topics = vec![NewPartitions { name: "orders".to_owned(), count: 3, assignments: None }];
+    site.world.run_ok(Command::CreatePartitions(CreatePartitions { topics }));
+    let state = site.world.image.topics().get(orders).unwrap().partition(index).unwrap().state;
+    assert_eq!(state.leader_epoch, LeaderEpoch(6));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::replicas::{move_to, start_three_nodes};
 use super::store::Store;
-use super::topic::{JOBS, LATEST, LATEST_TIERED, SEGMENT_SETTINGS, Topic};
+use super::topic::{JOBS, LATEST_TIERED, SEGMENT_SETTINGS, Topic};
 use super::{SETTINGS, claim, wait_for_adoption_request, wait_for_status};
 use crate::accidents::{CLUSTER_ID, delete_metadata};
 use crate::clients::create_topic;
@@ -262,13 +262,14 @@ fn a_list_that_a_compacted_topic_has_declined_is_not_adopted_when_tiering_is_swi
     let old_segments = store.list_with("log");
     let lists = store.list_with("list");
     let saved_lists: Vec<_> = lists.iter().map(|list| fs::read(list).unwrap()).collect();
-    restore_and_restart(&mut cluster, &backup);
-    topic.wait_for_offset(LATEST, topic.end());
 
-    // The claim does not see the lists, so its takeover does not reject them.
-    lists.iter().for_each(|list| fs::remove_file(list).unwrap());
+    // The leader waits for its damaged lists during the claim, so the takeover does not reject them.
+    lists.iter().for_each(|list| fs::write(list, "damaged").unwrap());
+    restore_and_restart(&mut cluster, &backup);
+    wait_for_waiting_leader(&cluster);
     claim(&cluster, "remote claim --yes");
     lists.iter().zip(saved_lists).for_each(|(list, bytes)| fs::write(list, bytes).unwrap());
+    topic.wait_for_start(0);
 
     // Compaction could have removed records since, so the leader must upload its own log.
     alter(&cluster, "cleanup.policy=delete --config local.retention.ms=-2 --config remote.storage.enable=true");
