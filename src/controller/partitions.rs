@@ -86,6 +86,17 @@ pub(super) fn expand(draft: &mut Draft<'_>, request: &NewPartitions) -> Result<(
             holder.id
         )));
     }
+
+    // Lost metadata may have added the same partitions, and their leaders would adopt the records in the store.
+    if draft.image().configs().is_tiering_enabled(id)
+        && topic.partitions().any(|(_, partition)| partition.state.awaits_recovery)
+        && let Some(awaited) = elections::awaited_brokers(draft.image()).next()
+    {
+        return Err(RejectionCode::BrokerNotAvailable.because(format!(
+            "node {awaited} may know of deleted records in further partitions of {name}, and has not reported since the \
+             metadata was recovered: start or remove the node first"
+        )));
+    }
     let factor = topic.partition(PartitionIndex(0)).map_or(1, |partition| partition.original_replicas().count());
     let assignment = match assignments {
         None => Assignment::automatic(draft.image(), id, current..count, factor)?,

@@ -177,10 +177,10 @@ pub(super) fn expect_lost_logs(draft: &mut Draft<'_>, topic: TopicId, first: Par
         remote_store::withdraw_acceptance(draft);
         let logs = draft.image().unknown_remote_logs(topic, first);
         draft.record_remote_logs(topic, logs);
-        remote_recovery::record_saved_starts(draft, |image, id, index| {
-            id == topic && index >= first && image.remote().live_log(id, index).is_some()
-        });
     }
+    remote_recovery::record_saved_starts(draft, |image, id, index| {
+        id == topic && index >= first && image.topics().get(id).is_some_and(|it| it.partition(index).is_some())
+    });
 }
 
 /// Orders the deletion of whatever the store has of a topic that only lost metadata has known.

@@ -102,4 +102,5 @@ pub(super) fn skip_store(draft: &mut Draft<'_>, topic: TopicId) {
         }
     }
     draft.record_remote_logs(topic, changed);
+    record_awaited_starts(draft);
 }

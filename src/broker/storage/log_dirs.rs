@@ -181,7 +181,11 @@ impl LogDirs {
             let in_use = catalog.on_disk(disk).filter(|(_, entry)| entry.place == Place::Top);
             let in_use: Vec<CopyId> = in_use.map(|(id, _)| id).collect();
             in_use.into_iter().for_each(|id| catalog.update(id, |entry| entry.origin = entry.origin.or(Some(origin))));
-            checkpoint::encode(run, catalog.on_disk(disk).map(|(_, entry)| entry), &catalog.starts_without_copy())
+            checkpoint::encode(
+                run,
+                catalog.on_disk(disk).map(|(_, entry)| entry),
+                &catalog.starts_without_copy(self.bootstrap),
+            )
         };
         let dir = &self.dirs[disk];
         dir.write_checkpoint(&text)?;
@@ -364,18 +368,22 @@ impl LogDirs {
         self.catalog().on_disk(disk).filter(|(_, entry)| !entry.is_free()).map(|(id, _)| id.0).collect()
     }
 
-    /// Returns the starts that the checkpoints had at startup and that `image` may lack. Forgets the others.
-    pub(crate) fn review_recalled_starts(&self, image: &Image) -> Arc<SavedStarts> {
+    /// Returns the starts that the checkpoints had at startup and that `image` may lack. Forgets obsolete ones.
+    pub(crate) fn review_recalled_starts(&self, image: &Image) -> SavedStarts {
+        // Another bootstrap has its own directory in the store, and may have used the same epochs and offsets for other
+        // records. Its starts are only kept, in case an operator restores its metadata.
+        let is_needed = |&(key, origin): &(PartitionKey, BootstrapId)| {
+            if origin == self.bootstrap { image.may_lack_start(key) } else { !image.topics().was_deleted(key.0) }
+        };
+
         // A client chooses the number of partitions, so they are visited without the lock.
-        let recalled = self.catalog().recalled_starts();
-        if recalled.keys().all(|key| image.may_lack_start(*key)) {
-            return recalled;
+        let mut recalled = self.catalog().recalled_starts();
+        if !recalled.keys().all(is_needed) {
+            Arc::make_mut(&mut recalled).retain(|key, _| is_needed(key));
+            self.catalog().set_recalled_starts(Arc::clone(&recalled));
         }
-        let mut needed = SavedStarts::clone(&recalled);
-        needed.retain(|key, _| image.may_lack_start(*key));
-        let needed = Arc::new(needed);
-        self.catalog().set_recalled_starts(Arc::clone(&needed));
-        needed
+        let own = recalled.iter().filter(|((_, origin), _)| *origin == self.bootstrap);
+        own.map(|((key, _), start)| (*key, *start)).collect()
     }
 
     /// Returns the state to report for an open replica's log. Takes the partition lock.
@@ -569,7 +577,7 @@ impl LogDirs {
             return Ok(());
         }
         let entries: Vec<(CopyId, Entry)> = catalog.on_disk(disk).map(|(id, entry)| (id, entry.clone())).collect();
-        let starts = catalog.starts_without_copy();
+        let starts = catalog.starts_without_copy(self.bootstrap);
         drop(catalog);
 
         let stamp = self.stamp().clone();

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::base::ids::{BootstrapId, LogState, Offset, PartitionIndex, TopicId};
 use crate::broker::storage::copies::PartitionKey;
 use crate::log::{EndEstimate, LastShutdown, Manifest, TxnIndexCount};
-use crate::metadata::saved_start::{SavedStart, SavedStarts};
+use crate::metadata::saved_start::SavedStart;
 use crate::partition::Partition;
 
 /// The position of a log directory in `log.dirs`.
@@ -22,6 +22,10 @@ pub(super) struct CopyId(pub PartitionKey, u64);
 /// The disk and the name of a copy's directory, followed by the number in its [`CopyId`]. Several entries can have the
 /// same name while a log is created or moved.
 type NameKey = (DiskIndex, Arc<str>, PartitionIndex, u64);
+
+/// The latest start of each partition, by the bootstrap of the cluster that has saved it. The leader epochs of two
+/// bootstraps cannot be compared.
+pub(super) type RecalledStarts = BTreeMap<(PartitionKey, BootstrapId), SavedStart>;
 
 /// One copy of a log.
 #[derive(Clone)]
@@ -48,6 +52,8 @@ pub(super) struct Entry {
     pub is_undeletable: bool,
     /// The cluster that wrote the log, if its disk has joined another one since.
     pub origin: Option<BootstrapId>,
+    /// The cluster that saved `offsets.start`, if its disk has joined another one since. Strays have this too.
+    pub start_origin: Option<BootstrapId>,
     /// The end and the size of a log that is not open, if they are known. An open log has a size too, if it is damaged
     /// or is waiting to be closed.
     pub end: Option<EndEstimate>,
@@ -116,6 +122,7 @@ impl Entry {
             is_superseded: false,
             is_undeletable: false,
             origin: None,
+            start_origin: None,
             end: None,
             bytes: None,
             unsaved_tail_bytes: None,
@@ -159,13 +166,13 @@ pub(super) struct Catalog {
     counts: Vec<usize>,
     /// Whether the entries of each disk have changed since its checkpoint was written.
     dirty: Vec<bool>,
-    /// The latest start of each partition in the checkpoints at startup, for as long as the metadata may lack it (T6).
-    /// It outlives the entry that it came from, because it is true whatever has become of that copy.
-    recalled_starts: Arc<SavedStarts>,
+    /// The starts in the checkpoints at startup, for as long as a recovery may need them (T6). Each outlives the entry
+    /// that it came from, because it is true whatever has become of that copy.
+    recalled_starts: Arc<RecalledStarts>,
 }
 
 impl Catalog {
-    pub fn new(disks: usize, recalled_starts: SavedStarts) -> Self {
+    pub fn new(disks: usize, recalled_starts: RecalledStarts) -> Self {
         Self {
             entries: BTreeMap::new(),
             names: BTreeMap::new(),
@@ -250,21 +257,22 @@ impl Catalog {
         self.counts[disk]
     }
 
-    pub fn recalled_starts(&self) -> Arc<SavedStarts> {
+    pub fn recalled_starts(&self) -> Arc<RecalledStarts> {
         Arc::clone(&self.recalled_starts)
     }
 
-    pub fn set_recalled_starts(&mut self, starts: Arc<SavedStarts>) {
+    pub fn set_recalled_starts(&mut self, starts: Arc<RecalledStarts>) {
         self.recalled_starts = starts;
         self.dirty.fill(true);
     }
 
     /// Returns the recalled starts that no entry has. Every checkpoint lists them separately.
-    pub fn starts_without_copy(&self) -> SavedStarts {
-        let mut starts = SavedStarts::new();
-        for (key, start) in self.recalled_starts.iter() {
-            if self.of(*key).all(|(_, entry)| entry.offsets.start < *start) {
-                starts.insert(*key, *start);
+    pub fn starts_without_copy(&self, bootstrap: BootstrapId) -> RecalledStarts {
+        let mut starts = RecalledStarts::new();
+        for (&(key, origin), &start) in self.recalled_starts.iter() {
+            let has_start = |it: &Entry| it.start_origin.unwrap_or(bootstrap) == origin && it.offsets.start >= start;
+            if !self.of(key).any(|(_, entry)| has_start(entry)) {
+                starts.insert((key, origin), start);
             }
         }
         starts

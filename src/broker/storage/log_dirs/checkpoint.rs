@@ -4,9 +4,10 @@
 //! cluster <identity>
 //! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash>
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
-//!     <high watermark> <cleaned to> <start> <its epoch> <local|tiered|was-tiered> <aborts in sealed segments>
-//!     <aborts in the last segment> <origin> <end epoch>/<end offset>/<bytes> [start-unknown]
-//! <topic id> <partition> <start> <its epoch> <tiered|was-tiered>
+//!     <high watermark> <cleaned to> <start> <its epoch> <local|tiered|was-tiered>[@<origin of the start>]
+//!     <aborts in sealed segments> <aborts in the last segment> <origin> <end epoch>/<end offset>/<bytes>
+//!     [start-unknown]
+//! <topic id> <partition> <start> <its epoch> <tiered|was-tiered>@<origin of the start>
 //! crc <checksum>
 //! ```
 //!
@@ -18,11 +19,11 @@
 use std::fmt::Write;
 use std::path::Path;
 
-use super::catalog::{DiskIndex, Entry, Place, SavedOffsets};
-use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, LogState, Offset, PartitionIndex};
+use super::catalog::{DiskIndex, Entry, Place, RecalledStarts, SavedOffsets};
+use crate::base::ids::{BootstrapId, BrokerEpoch, LeaderEpoch, LogEnd, LogState, Offset, PartitionIndex};
 use crate::broker::storage::copies::PartitionKey;
 use crate::log::{EndEstimate, LastShutdown, LogError, Manifest, TxnIndexCount};
-use crate::metadata::saved_start::{SavedStart, SavedStarts, TieringPhase};
+use crate::metadata::saved_start::{SavedStart, TieringPhase};
 
 /// The word that a checkpoint stores for each kind of shutdown. The words are part of the file format.
 const SHUTDOWNS: [(LastShutdown, &str); 3] =
@@ -49,13 +50,13 @@ pub(super) struct RunStamp {
 pub(super) struct Checkpoint {
     pub run: RunStamp,
     pub entries: Vec<Entry>,
-    pub starts_without_copy: SavedStarts,
+    pub starts_without_copy: RecalledStarts,
 }
 
 pub(super) fn encode<'a>(
     run: &RunStamp,
     entries: impl Iterator<Item = &'a Entry>,
-    starts_without_copy: &SavedStarts,
+    starts_without_copy: &RecalledStarts,
 ) -> String {
     let RunStamp { cluster, epoch, has_stopped, recovery, metadata_index, metadata_hash } = run;
     let status = if *has_stopped { "stopped" } else { "running" };
@@ -63,8 +64,10 @@ pub(super) fn encode<'a>(
     for entry in entries {
         encode_entry(&mut text, entry).expect("writing to a String cannot fail");
     }
-    for ((topic, index), start) in starts_without_copy {
-        text += &format!("{topic} {index} {} {} {}\n", start.offset, start.leader_epoch, start.tiering.name());
+    for (((topic, index), origin), start) in starts_without_copy {
+        text += &format!("{topic} {index}");
+        encode_start(&mut text, *start, Some(*origin)).expect("writing to a String cannot fail");
+        text.push('\n');
     }
     let crc = crc32c::crc32c(text.as_bytes());
     text + &format!("crc {crc:08x}\n")
@@ -81,7 +84,7 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
 
     let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes } = entry.offsets;
     write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to}")?;
-    write!(text, " {} {} {}", start.offset, start.leader_epoch, start.tiering.name())?;
+    encode_start(text, start, entry.start_origin)?;
     write!(text, " {} {}", txn_indexes.sealed, txn_indexes.in_last)?;
     match entry.origin {
         Some(origin) => write!(text, " {origin}")?,
@@ -99,6 +102,11 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
     writeln!(text)
 }
 
+fn encode_start(text: &mut String, start: SavedStart, origin: Option<BootstrapId>) -> std::fmt::Result {
+    write!(text, " {} {} {}", start.offset, start.leader_epoch, start.tiering.name())?;
+    origin.map_or(Ok(()), |origin| write!(text, "@{origin}"))
+}
+
 /// Parses a checkpoint. Every entry is `Gone` until the scan finds its directory.
 pub(super) fn parse(path: &Path, bytes: &[u8], disk: DiskIndex) -> Result<Checkpoint, LogError> {
     let malformed = |line| {
@@ -113,7 +121,7 @@ pub(super) fn parse(path: &Path, bytes: &[u8], disk: DiskIndex) -> Result<Checkp
     }
     let mut lines = body.lines();
     let run = parse_run(&mut lines).ok_or_else(|| malformed(1))?;
-    let mut checkpoint = Checkpoint { run, entries: Vec::new(), starts_without_copy: SavedStarts::new() };
+    let mut checkpoint = Checkpoint { run, entries: Vec::new(), starts_without_copy: RecalledStarts::new() };
     for (number, line) in (3..).zip(lines) {
         if let Some(entry) = parse_entry(line, disk) {
             checkpoint.entries.push(entry);
@@ -125,15 +133,20 @@ pub(super) fn parse(path: &Path, bytes: &[u8], disk: DiskIndex) -> Result<Checkp
     Ok(checkpoint)
 }
 
-fn parse_start_without_copy(line: &str) -> Option<(PartitionKey, SavedStart)> {
+fn parse_start_without_copy(line: &str) -> Option<((PartitionKey, BootstrapId), SavedStart)> {
     let [topic, index, offset, leader_epoch, tiering] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
     let key = (topic.parse().ok()?, PartitionIndex(index.parse().ok()?));
-    Some((key, parse_start(Offset(offset.parse().ok()?), leader_epoch, tiering)?))
+    let (start, origin) = parse_start(Offset(offset.parse().ok()?), leader_epoch, tiering)?;
+    Some(((key, origin?), start))
 }
 
-fn parse_start(offset: Offset, leader_epoch: &str, tiering: &str) -> Option<SavedStart> {
+fn parse_start(offset: Offset, leader_epoch: &str, tiering: &str) -> Option<(SavedStart, Option<BootstrapId>)> {
+    let (tiering, origin) = match tiering.split_once('@') {
+        Some((tiering, origin)) => (tiering, Some(origin.parse().ok()?)),
+        None => (tiering, None),
+    };
     let leader_epoch = LeaderEpoch(leader_epoch.parse().ok()?);
-    Some(SavedStart { leader_epoch, offset, tiering: TieringPhase::named(tiering)? })
+    Some((SavedStart { leader_epoch, offset, tiering: TieringPhase::named(tiering)? }, origin))
 }
 
 fn parse_run<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<RunStamp> {
@@ -163,7 +176,8 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
 
     let offsets: Vec<Offset> = offsets.iter().map(|offset| offset.parse().ok().map(Offset)).collect::<Option<_>>()?;
     let [log_start, recovery_point, high_watermark, cleaned_to, start] = offsets[..] else { return None };
-    let start = parse_start(start, leader_epoch, tier)?;
+    let (start, start_origin) = parse_start(start, leader_epoch, tier)?;
+    entry.start_origin = start_origin;
     let txn_indexes = TxnIndexCount { sealed: sealed.parse().ok()?, in_last: in_last.parse().ok()? };
     entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes };
     if *origin != "-" {
@@ -180,7 +194,7 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::{BootstrapId, TopicId, Uuid};
+    use crate::base::ids::{TopicId, Uuid};
 
     #[test]
     fn checkpoint_round_trips_and_detects_any_damage() {
@@ -194,15 +208,17 @@ mod tests {
             is_start_unknown: true,
             shutdown: LastShutdown::CleanStop,
             origin: Some(BootstrapId(Uuid([1; 16]))),
+            start_origin: Some(BootstrapId(Uuid([2; 16]))),
             end: Some(EndEstimate::exactly(LogEnd { epoch: LeaderEpoch(-1), offset: Offset(8) })),
             bytes: Some(100),
             ..open.clone()
         };
-        let starts = SavedStarts::from([((manifest.topic, PartitionIndex(4)), start)]);
+        let starts = RecalledStarts::from([(((manifest.topic, PartitionIndex(4)), BootstrapId(Uuid([3; 16]))), start)]);
         let text = encode(&run, [&open, &kept].into_iter(), &starts);
         let parsed = parse(Path::new("f"), text.as_bytes(), 0).unwrap();
         assert_eq!(encode(&parsed.run, parsed.entries.iter(), &parsed.starts_without_copy), text);
         assert_eq!((parsed.entries[1].offsets, parsed.entries[1].end), (kept.offsets, kept.end));
+        assert_eq!(parsed.entries[1].start_origin, kept.start_origin);
         assert_eq!(parsed.starts_without_copy, starts);
 
         let inexact = Entry { end: kept.end.map(|end| EndEstimate { at_least: LogEnd::EMPTY, ..end }), ..kept };

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use tracing::warn;
 
-use super::catalog::{Catalog, DiskIndex, Entry, Place, SavedOffsets};
+use super::catalog::{Catalog, DiskIndex, Entry, Place, RecalledStarts, SavedOffsets};
 use super::checkpoint::{self, RunStamp};
 use super::dir::Dir;
 use crate::base::ids::{BootstrapId, DirectoryId, LogState, Offset, PartitionIndex, TopicId};
@@ -26,7 +26,7 @@ use crate::log::{
     DirMeta, FoundManifest, Generation, LastShutdown, LogDir, LogError, Manifest, Occupant, PartitionDirEntry,
     TxnIndexCount,
 };
-use crate::metadata::saved_start::{SavedStart, SavedStarts};
+use crate::metadata::saved_start::SavedStart;
 
 /// The contents of one disk.
 #[derive(Default)]
@@ -37,7 +37,7 @@ pub(super) struct DiskContents {
     /// The cluster that last used the disk, if that is not the node's cluster.
     pub other_bootstrap: Option<BootstrapId>,
     saved: Vec<Entry>,
-    starts_without_copy: SavedStarts,
+    starts_without_copy: RecalledStarts,
     found: Vec<FoundLog>,
 }
 
@@ -85,6 +85,9 @@ pub(super) fn read_disk(
         contents.run = Some(parsed.run);
         contents.saved = parsed.entries;
         contents.starts_without_copy = parsed.starts_without_copy;
+        for entry in contents.saved.iter_mut().filter(|entry| entry.offsets.start != SavedStart::NONE) {
+            entry.start_origin = entry.start_origin.or(contents.other_bootstrap);
+        }
     }
     for PartitionDirEntry { topic, partition, .. } in files.delete_futures()? {
         warn!(event = "log_move.interrupted", topic, %partition, "deleted a copy that a move has left behind");
@@ -119,7 +122,7 @@ impl DiskContents {
 
 /// Matches the directories of all disks with the lines of all checkpoints.
 pub(super) fn build_catalog(world: &World, dirs: &[Dir], disks: &mut [DiskContents], meta: &DirMeta) -> Catalog {
-    let catalog = Catalog::new(dirs.len(), recall_starts(disks));
+    let catalog = Catalog::new(dirs.len(), recall_starts(disks, meta.bootstrap));
     let mut saved: BTreeMap<(PartitionIndex, Arc<str>), Vec<Entry>> = BTreeMap::new();
     for entry in disks.iter_mut().flat_map(|contents| std::mem::take(&mut contents.saved)) {
         saved.entry((entry.manifest.partition, Arc::clone(&entry.name))).or_default().push(entry);
@@ -155,11 +158,12 @@ pub(super) fn build_catalog(world: &World, dirs: &[Dir], disks: &mut [DiskConten
     catalog
 }
 
-/// Returns the latest start of each partition in any line of any checkpoint.
-fn recall_starts(disks: &[DiskContents]) -> SavedStarts {
-    let mut starts = SavedStarts::new();
+/// Returns the latest starts in all lines of all checkpoints.
+fn recall_starts(disks: &[DiskContents], bootstrap: BootstrapId) -> RecalledStarts {
+    let mut starts = RecalledStarts::new();
     for contents in disks {
-        let of_copies = contents.saved.iter().map(|entry| (entry.key(), entry.offsets.start));
+        let start_of = |entry: &Entry| ((entry.key(), entry.start_origin.unwrap_or(bootstrap)), entry.offsets.start);
+        let of_copies = contents.saved.iter().map(start_of);
         let others = contents.starts_without_copy.iter().map(|(key, start)| (*key, *start));
         for (key, start) in of_copies.chain(others).filter(|(_, start)| *start != SavedStart::NONE) {
             let latest = starts.entry(key).or_insert(start);

@@ -18,6 +18,7 @@ use crate::broker::storage::copies::{Access, Assignment, Disposition, PartitionK
 use crate::log::{Generation, LastShutdown, LogDir, LogError, Occupant, PartitionDirEntry};
 use crate::metadata::Image;
 use crate::metadata::nodes::Strays;
+use crate::metadata::saved_start::SavedStart;
 
 /// The size in bytes of each deleted topic's copies in each log directory.
 pub(crate) type KeptSizes = BTreeMap<(PathBuf, TopicId), u64>;
@@ -254,6 +255,11 @@ impl LogDirs {
                 self.catalog().update(id, |entry| {
                     // The metadata now describes the copy, so it is no longer detached.
                     (entry.name, entry.place, entry.origin) = (Arc::clone(name), Place::Top, None);
+
+                    // Another cluster's start does not apply in this one. It remains among the recalled starts.
+                    if entry.start_origin.take().is_some_and(|origin| origin != self.bootstrap) {
+                        entry.offsets.start = SavedStart::NONE;
+                    }
                 });
             }
         }
@@ -472,6 +478,7 @@ impl Entry {
     /// Returns whether the copy can be opened as it is, for a topic with this name.
     pub(super) fn is_ready_as(&self, name: &str) -> bool {
         let is_marked_open = self.may_be_open || self.shutdown != LastShutdown::CleanStop;
-        self.place == Place::Top && *self.name == *name && self.origin.is_none() && is_marked_open
+        let has_origin = self.origin.or(self.start_origin).is_some();
+        self.place == Place::Top && *self.name == *name && !has_origin && is_marked_open
     }
 }

@@ -131,6 +131,39 @@ fn a_partition_that_is_added_again_begins_after_the_epoch_of_its_saved_start() {
 }
 
 #[test]
+fn a_tiered_topic_gets_no_further_partitions_until_every_broker_has_reported() {
+    let mut site = Site::new();
+    let orders = site.create_uploaded("orders");
+    site.world.recover(&[]);
+    let expand = |site: &mut Site| {
+        let topics = vec![NewPartitions { name: "orders".to_owned(), count: 3, assignments: None }];
+        site.world.run_ok(Command::CreatePartitions(CreatePartitions { topics }));
+        site.world.image.topics().get(orders).unwrap().partition_count()
+    };
+    site.start(1);
+    assert_eq!(expand(&mut site), 2);
+
+    let key = (orders, PartitionIndex(2));
+    site.start(2);
+    report_starts(&mut site, 2, SavedStarts::from([(key, tiered(0, 30))]));
+    assert_eq!(expand(&mut site), 3);
+    assert_eq!(site.world.image.remote().log(key.0, key.1), Some(placeholder(tiered(0, 30))));
+}
+
+#[test]
+fn giving_up_remote_records_keeps_a_start_that_was_reported_before() {
+    let mut site = Site { world: World::with_nodes(2) };
+    let orders = site.create("orders", &[]);
+    site.world.recover(&[]);
+    site.start_with(1, |registration| registration.has_remote_store = false);
+    let ended = SavedStart::after_tiering(LeaderEpoch(0), Offset(25));
+    report_starts(&mut site, 1, SavedStarts::from([((orders, FIRST), ended)]));
+
+    assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
+    assert_eq!(site.log(orders).unwrap().recovery.unwrap().saved_start, ended);
+}
+
+#[test]
 fn a_start_that_is_reported_after_the_election_changes_no_log() {
     let mut site = Site::new();
     let orders = site.create_uploaded("orders");
@@ -223,7 +256,10 @@ fn an_order_to_give_up_remote_records_also_covers_a_search_that_a_later_report_b
 
 #[test]
 fn an_adopted_partition_gets_the_latest_start_even_of_a_broker_without_a_stray() {
-    let mut site = Site::new();
+    [Site::new(), Site { world: World::with_nodes(2) }].into_iter().for_each(check_adoption);
+}
+
+fn check_adoption(mut site: Site) {
     let topic = site.create("orders", &[]);
     let index = PartitionIndex(2);
     let node = NodeId(1);

@@ -114,10 +114,19 @@ fn restore_quorum(cluster: &mut Cluster, backup: &str) {
     restore_and_restart(cluster, backup);
 }
 
-/// Waits until the three nodes are unfenced, which they are only after their reports.
-fn wait_until_active(cluster: &Cluster) {
+/// Waits until this many brokers are unfenced, which they are only after their reports.
+fn wait_until_active(cluster: &Cluster, brokers: usize) {
     let count_brokers = || WireClient::connect(cluster.kafka(1)).call(12, &MetadataRequest::default()).brokers.len();
-    poll_until("all brokers are active", count_brokers, |count| *count == 3);
+    poll_until("all brokers are active", count_brokers, |count| *count == brokers);
+}
+
+/// Elects a leader although every log is lost.
+fn force_election(cluster: &Cluster, topic: &Topic) {
+    let elect = || {
+        let output = dohle(cluster, 1, &format!("partition elect {JOBS}-0 --unclean --yes"));
+        (output, topic.connect_to_leader().is_some())
+    };
+    poll_until("the partition has a leader", elect, |(_, has_leader)| *has_leader);
 }
 
 /// Deletes the first five records while node 2 is away, and restores a backup in which that node leads.
@@ -234,9 +243,8 @@ fn a_deletion_survives_on_a_broker_that_has_neither_the_log_nor_a_replica_in_the
     cluster.stop(1);
     restore_and_restart(&mut cluster, &backup);
     (2..=3).for_each(|node| cluster.restart(node));
-    wait_until_active(&cluster);
-    let elect = || dohle(&cluster, 1, "partition elect jobs-0 --unclean --yes");
-    poll_until("the partition has a leader", || (elect(), topic.connect_to_leader().is_some()), |(_, it)| *it);
+    wait_until_active(&cluster, 3);
+    force_election(&cluster, &topic);
     topic.wait_for_start(5);
 }
 
@@ -416,19 +424,78 @@ fn going_on_without_the_store_keeps_a_deletion_for_the_next_recovery() {
     topic.wait_for_start(5);
 }
 
+/// Starts a new cluster with the same id on the disk of a stopped node.
+fn bootstrap_again(cluster: &mut Cluster) {
+    delete_metadata(cluster, 1);
+    cluster.set_only_seed(1);
+    cluster.restart(1);
+}
+
+/// Replaces the new cluster with a backup of the first one.
+fn return_to_backup(cluster: &mut Cluster, backup: &str) {
+    cluster.stop(1);
+    delete_metadata(cluster, 1);
+    restore_and_restart(cluster, &format!("{backup} --not-locked --node-id 1"));
+}
+
+/// Returns the topic id of the only stray.
+fn wait_for_stray(cluster: &Cluster) -> String {
+    let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
+    let strays = poll_until("the stray is reported", || json_at(cluster.admin(1), "stray list"), is_listed);
+    strays[0]["topic_id"].as_str().unwrap().to_owned()
+}
+
+#[test]
+fn a_deletion_survives_an_accidental_bootstrap_that_finds_its_log_gone() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let mut topic = Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+    trim(&cluster, JOBS, 5);
+    cluster.stop(1);
+    fs::remove_dir_all(cluster.partition_dir(1, "jobs-0")).unwrap();
+    topic.batches.pop();
+
+    bootstrap_again(&mut cluster);
+    wait_until_active(&cluster, 1);
+    return_to_backup(&mut cluster, &backup);
+    force_election(&cluster, &topic);
+    topic.wait_for_start(5);
+}
+
+#[test]
+fn a_deletion_survives_a_new_cluster_that_adopts_the_topic_for_a_while() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+    trim(&cluster, JOBS, 5);
+    cluster.stop(1);
+
+    bootstrap_again(&mut cluster);
+    let id = wait_for_stray(&cluster);
+    wait_for_output(
+        &cluster,
+        1,
+        &format!("stray adopt {id} --partitions 1 --config remote.storage.enable=false"),
+        0,
+        "",
+    );
+    topic.wait_for_start(topic.tail());
+
+    return_to_backup(&mut cluster, &backup);
+    topic.wait_for_start(5);
+}
+
 #[test]
 fn a_new_cluster_adopts_a_tiered_topic_only_if_its_remote_records_are_given_up() {
     let store = Store::new();
     let mut cluster = store.start_node(&[CLUSTER_ID]);
     let topic = Topic::create_tiered(&cluster, 3);
     cluster.stop(1);
-    delete_metadata(&cluster, 1);
-    cluster.set_only_seed(1);
-    cluster.restart(1);
+    bootstrap_again(&mut cluster);
 
-    let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
-    let strays = poll_until("the stray is reported", || json_at(cluster.admin(1), "stray list"), is_listed);
-    let id = strays[0]["topic_id"].as_str().unwrap();
+    let id = wait_for_stray(&cluster);
     let adopt = |is_tiered: bool| format!("stray adopt {id} --partitions 1 --config remote.storage.enable={is_tiered}");
     let is_decided = |(code, output): &(Option<i32>, String)| *code == Some(0) || output.contains("has no objects");
     let (code, output) = poll_until("the adoption is decided", || dohle(&cluster, 1, &adopt(true)), is_decided);
