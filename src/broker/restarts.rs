@@ -177,7 +177,7 @@ impl Restart {
         // then runs again.
         let action = match self.on_worker(|_, partition| find_missed_deletion(partition)).await {
             Some(start) => Some(RemoteAction::AdvanceStart(start)),
-            None if remote.skips_store() => Some(RemoteAction::Confirm { has_declined_list: false }),
+            None if remote.skips_store() => Some(RemoteAction::Confirm { has_ignored_list: false }),
             None => self.decide_from_store(remote, leader_epoch).await?,
         };
         let Some(action) = action else { return Ok(()) };
@@ -229,7 +229,7 @@ impl Restart {
             RecoveredList::Newer(list, segments, start) => {
                 let uploaded = RemoteLog { start, segments: Some(segments), ..RemoteLog::default() };
                 if self.on_worker(move |_, partition| partition.is_compacted_copy_of(uploaded)).await {
-                    RemoteAction::Confirm { has_declined_list: true }
+                    RemoteAction::Confirm { has_ignored_list: true }
                 } else {
                     let version = list.version;
                     RemoteAction::Commit { previous: remote.version, version, start, segments: Some(segments) }
@@ -239,7 +239,7 @@ impl Restart {
                 Some(version) => RemoteAction::Commit { previous: Some(version), version, start, segments: None },
                 None => return Ok(None),
             },
-            RecoveredList::Unchanged => RemoteAction::Confirm { has_declined_list: false },
+            RecoveredList::Unchanged => RemoteAction::Confirm { has_ignored_list: false },
         };
         Ok(Some(action))
     }

@@ -93,8 +93,8 @@ pub(super) fn expand(draft: &mut Draft<'_>, request: &NewPartitions) -> Result<(
         && let Some(awaited) = elections::awaited_brokers(draft.image()).next()
     {
         return Err(RejectionCode::BrokerNotAvailable.because(format!(
-            "node {awaited} may know of deleted records in further partitions of {name}, and has not reported since the \
-             metadata was recovered: start or remove the node first"
+            "node {awaited} may know of deleted records in further partitions of {name}, and has not reported since \
+             the metadata was recovered: start or remove the node first"
         )));
     }
     let factor = topic.partition(PartitionIndex(0)).map_or(1, |partition| partition.original_replicas().count());

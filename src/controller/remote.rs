@@ -47,7 +47,7 @@ pub enum RemoteAction {
     /// Reports that a recovered log has the saved start, and that there is no newer segment list to adopt.
     Confirm {
         /// Whether the store has a newer list that the leader has chosen not to adopt.
-        has_declined_list: bool,
+        has_ignored_list: bool,
     },
     /// Gives up the remote records of a topic that no longer has `remote.storage.enable=true`.
     Remove { previous: Option<UploadId>, version: UploadId },
@@ -143,8 +143,8 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
             let recovery = old.recovery.filter(|_| is_live);
             Some(RemoteLog { start: start.max(old.start), is_removed: false, recovery, ..old })
         }
-        RemoteAction::Confirm { has_declined_list } => {
-            current.and_then(|log| confirm(log, has_declined_list, conditions.index))
+        RemoteAction::Confirm { has_ignored_list } => {
+            current.and_then(|log| confirm(log, has_ignored_list, conditions.index))
         }
         RemoteAction::Remove { previous, version } => {
             // A recovered log may not know its newest list, whose objects the removal would order deleted.
@@ -155,7 +155,7 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
 }
 
 /// Returns what remains of a log for which no newer segment list will be adopted, from `index` on.
-fn confirm(log: RemoteLog, has_declined_list: bool, index: MetadataIndex) -> Option<RemoteLog> {
+fn confirm(log: RemoteLog, has_ignored_list: bool, index: MetadataIndex) -> Option<RemoteLog> {
     if !log.is_placeholder() {
         return Some(log.confirmed());
     }
@@ -168,7 +168,7 @@ fn confirm(log: RemoteLog, has_declined_list: bool, index: MetadataIndex) -> Opt
     // A removed log keeps the first upload from adopting a list. It also makes every replica save deletions, even one
     // that is added later.
     let was_tiered = log.recovery.is_some_and(|recovery| recovery.saved_start != SavedStart::NONE);
-    (was_tiered || has_declined_list || log.version.is_some()).then(|| RemoteLog::removed(log.version))
+    (was_tiered || has_ignored_list || log.version.is_some()).then(|| RemoteLog::removed(log.version))
 }
 
 /// Makes the leaders of the partitions from `first` on look for remote records that only lost metadata has known.
@@ -272,8 +272,8 @@ mod tests {
     use super::*;
     use RemoteAction::AdvanceStart;
 
-    const CONFIRM: RemoteAction = RemoteAction::Confirm { has_declined_list: false };
-    const DECLINE: RemoteAction = RemoteAction::Confirm { has_declined_list: true };
+    const CONFIRM: RemoteAction = RemoteAction::Confirm { has_ignored_list: false };
+    const IGNORE_LIST: RemoteAction = RemoteAction::Confirm { has_ignored_list: true };
     const ENABLED: Conditions =
         Conditions { is_enabled: true, ownership: Some(Ownership::Sole), index: MetadataIndex(9) };
     const DISABLED: Conditions = Conditions { is_enabled: false, ..ENABLED };
@@ -331,7 +331,7 @@ mod tests {
             (live.map(RemoteLog::recovered), CONFIRM, FOREIGN, live),
             (Some(RemoteLog::UNKNOWN), CONFIRM, ENABLED, None),
             (Some(RemoteLog::UNKNOWN), CONFIRM, DISABLED, None),
-            (Some(RemoteLog::UNKNOWN), DECLINE, DISABLED, Some(RemoteLog::removed(None))),
+            (Some(RemoteLog::UNKNOWN), IGNORE_LIST, DISABLED, Some(RemoteLog::removed(None))),
             (Some(log(3, 0, 0).recovered()), CONFIRM, DISABLED, Some(removed(3))),
             (live, remove(3, 4), DISABLED, Some(removed(4))),
             (Some(log(0, 7, 0)), remove(0, 4), DISABLED, Some(removed(4))),

@@ -196,6 +196,16 @@ impl Image {
         RemoteLog { version, ..RemoteLog::UNKNOWN }
     }
 
+    /// Returns whether lost metadata may have had a later start of a partition, which only the brokers still know.
+    pub(crate) fn may_lack_start(&self, (topic, index): (TopicId, PartitionIndex)) -> bool {
+        let deleted = || self.restorable().get(topic).map(|deleted| &*deleted.topic);
+        match self.topics().get(topic).or_else(deleted).and_then(|found| found.partition(index)) {
+            Some(partition) => partition.state.awaits_recovery,
+            // An operator can still adopt the partition's strays.
+            None => !self.topics().was_deleted(topic),
+        }
+    }
+
     pub fn security_stage(&self) -> SecurityStage {
         self.cluster.security_stage
     }

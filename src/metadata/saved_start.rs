@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use super::Image;
 use super::hash::Digest;
 use super::partitions::PartitionState;
 use super::remote::RemoteLog;
@@ -81,18 +80,6 @@ impl SavedStart {
 
     pub(super) fn digest(self, digest: Digest) -> Digest {
         digest.pair(self.leader_epoch.0 as u32, self.tiering as u32).word(self.offset.0 as u64)
-    }
-}
-
-impl Image {
-    /// Returns whether lost metadata may have had a later start of a partition, which only the brokers still know.
-    pub(crate) fn may_lack_start(&self, (topic, index): (TopicId, PartitionIndex)) -> bool {
-        let deleted = || self.restorable().get(topic).map(|deleted| &*deleted.topic);
-        match self.topics().get(topic).or_else(deleted).and_then(|found| found.partition(index)) {
-            Some(partition) => partition.state.awaits_recovery,
-            // An operator can still adopt the partition's strays.
-            None => !self.topics().was_deleted(topic),
-        }
     }
 }
 

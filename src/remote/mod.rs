@@ -53,7 +53,7 @@
 //!   After a recovery of the metadata, the first leader of every partition that may have been tiered since looks for a
 //!   newer segment list, unless an operator then gives up the topic's remote records. A list is adopted only if its
 //!   records agree with those of the local log and of the current list, where they have the same offset in the same
-//!   epoch. A compacted topic declines a list whose offsets are all in the local log, and no upload adopts it later.
+//!   epoch. A compacted topic ignores a list whose offsets are all in the local log, and no upload adopts it later.
 //!
 //!   Every replica saves the start in its checkpoint, and a leader does so before it acknowledges DeleteRecords. Once
 //!   tiering is off, followers get each deletion from their leader instead of the metadata. Every broker reports its

@@ -125,7 +125,7 @@ fn encode_change(change: &RemoteLogChange) -> proto::RemoteLogChange {
             segments: segments.map(encode_segments),
         }),
         RemoteAction::AdvanceStart(start) => Step::AdvanceStart(start.0),
-        RemoteAction::Confirm { has_declined_list } => Step::Confirm(proto::ConfirmRemoteLog { has_declined_list }),
+        RemoteAction::Confirm { has_ignored_list } => Step::Confirm(proto::ConfirmRemoteLog { has_ignored_list }),
         RemoteAction::Remove { previous, version } => Step::Remove(proto::RemoveRemoteLog {
             previous: previous.map(encode_upload_id),
             version: Some(encode_upload_id(version)),
@@ -150,7 +150,7 @@ fn decode_change(change: proto::RemoteLogChange) -> Result<RemoteLogChange, Malf
             segments: it.segments.map(decode_segments),
         },
         Step::AdvanceStart(start) => RemoteAction::AdvanceStart(Offset(start)),
-        Step::Confirm(it) => RemoteAction::Confirm { has_declined_list: it.has_declined_list },
+        Step::Confirm(it) => RemoteAction::Confirm { has_ignored_list: it.has_ignored_list },
         Step::Remove(it) => RemoteAction::Remove {
             previous: it.previous.map(decode_upload_id),
             version: decode_upload_id(it.version.ok_or(no_version)?),

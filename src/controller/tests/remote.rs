@@ -21,7 +21,7 @@ use crate::metadata::remote::{Checksum, Claim, Ownership, RemoteLog, RemoteSegme
 use crate::metadata::{Delta, snapshot};
 
 const ENABLE: (&str, &str) = ("remote.storage.enable", "true");
-const CONFIRM: RemoteAction = RemoteAction::Confirm { has_declined_list: false };
+const CONFIRM: RemoteAction = RemoteAction::Confirm { has_ignored_list: false };
 const DISABLE: [(&str, &str); 2] = [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")];
 const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
 const REFUSED: Result<(), RejectionCode> = Err(RejectionCode::InvalidConfig);

@@ -249,7 +249,7 @@ fn a_deletion_survives_on_a_broker_that_has_neither_the_log_nor_a_replica_in_the
 }
 
 #[test]
-fn a_list_that_a_compacted_topic_has_declined_is_not_adopted_when_tiering_is_switched_on() {
+fn a_list_that_a_compacted_topic_has_ignored_is_not_adopted_when_tiering_is_switched_on() {
     let store = Store::new();
     let mut cluster = store.start_node(&[]);
     wait_for_status(&cluster, "the cluster has a directory", |status| status["ownership"] == "sole");
