@@ -19,6 +19,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::controller::{Command, RemoteAction, RemoteCommand, RemoteLogChange};
 use crate::metadata::remote::RemoteLog;
+use crate::metadata::saved_start::SavedStart;
 use crate::partition::{
     Partition, PartitionError, RecoveredList, RestartStep, RestartWork, StartState, find_missed_deletion,
     find_recovered_list,
@@ -49,6 +50,8 @@ enum StepError {
     LaterEpoch(LeaderEpoch),
     #[error("the controller has not recorded the segment list: {0}")]
     NotCommitted(String),
+    #[error("the partition's disk has not saved its start; check that disk with `dohle node disks`")]
+    NotSaved,
 }
 
 impl Broker {
@@ -181,6 +184,13 @@ impl Restart {
             None => self.decide_from_store(remote, leader_epoch).await?,
         };
         let Some(action) = action else { return Ok(()) };
+
+        // Once the recovery has ended, the broker that has reported the start may forget it.
+        let ends_recovery = !matches!(action, RemoteAction::AdvanceStart(_));
+        if ends_recovery && remote.recovery.is_some_and(|recovery| recovery.saved_start != SavedStart::NONE) {
+            let written = self.broker.request_checkpoint(&self.partition).written();
+            timeout(COMMIT_TIMEOUT, written).await.map_err(|_| StepError::NotSaved)?;
+        }
 
         let topic = self.partition.topic;
         let index = self.partition.index;

@@ -118,7 +118,7 @@ fn check_strays(node: &Node) -> Option<Finding> {
     if replicas == 0 {
         return None;
     }
-    let sentence = format!("Node {} has stray replicas, whose topics are missing from the metadata.", node.id);
+    let sentence = format!("Node {} has stray replicas, which the metadata does not list.", node.id);
     let finding = Finding::new(Id::StrayReplicas, Resource::Node(node.id), sentence)
         .with_evidence("replicas", replicas)
         .with_evidence("size", format_size(node.strays.values().map(|topic| topic.bytes).sum()))

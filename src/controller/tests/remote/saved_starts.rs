@@ -173,10 +173,13 @@ fn a_start_that_is_reported_after_the_election_changes_no_log() {
         report(&mut site, node, &[(orders, tiered(0, 10))]);
     }
     let log = site.log(orders);
-    assert!(!site.world.image.may_lack_start((orders, FIRST)));
-
     report_starts(&mut site, 1, SavedStarts::from([((orders, FIRST), tiered(0, 30))]));
     assert_eq!(site.log(orders), log);
+
+    // The brokers keep their starts until the leader has saved the latest one.
+    assert!(site.world.image.may_lack_start((orders, FIRST)));
+    site.apply(&site.change(orders, CONFIRM));
+    assert!(!site.world.image.may_lack_start((orders, FIRST)));
 }
 
 #[test]
