@@ -103,6 +103,9 @@ fn describe(image: &Image, located: Located<'_>, clause: &str, nodes: &[NodeId])
 /// Names a node with the state of its replica. The caller may not be allowed to know why a node is unavailable.
 fn describe_node(image: &Image, located: Located<'_>, node: NodeId) -> String {
     let (_, _, partition) = located;
+    if image.nodes().last_registration(node).is_none() {
+        return format!("node {node}, which joined after the metadata was saved");
+    }
     if !image.nodes().is_active(node) {
         return format!("node {node}, which is unavailable");
     }
@@ -144,6 +147,10 @@ fn suggest_remedy(image: &Image, located: Located<'_>, reason: WaitReason, nodes
     let command = format!("dohle partition elect {}-{index} --unclean", topic.name);
     let safe = match reason {
         WaitReason::Reports => return nodes.first().map(|node| suggest_inspection(image, located, *node)),
+        // A broker that the metadata does not know cannot be removed.
+        WaitReason::AbsentBrokers if nodes.iter().all(|node| image.nodes().get(*node).is_none()) => {
+            "start these brokers".to_owned()
+        }
         WaitReason::AbsentBrokers => {
             return Some("start, repair or remove these brokers; see docs/recovery.md".to_owned());
         }

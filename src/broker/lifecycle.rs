@@ -89,6 +89,7 @@ impl RunningBroker {
                 registration.directories.push(id);
             }
         }
+        registration.remembered_brokers = log_dirs.remembered_brokers();
         let partitions = Arc::new(Partitions::new(Arc::clone(&context), Arc::clone(&log_dirs), node.clone()));
         let view: Arc<dyn BrokerView> =
             Arc::new(ReplicationView { image: image.subscribe(), partitions: Arc::clone(&partitions) });

@@ -528,10 +528,18 @@ pub(crate) fn find_imbalanced(image: &Image, now: WallMillis) -> Vec<(String, Pa
 }
 
 /// Returns the brokers that may hold logs which they have not reported, because they are inactive or a disk has failed.
-/// After the metadata is restored from an old copy, elections wait for these brokers.
-pub(crate) fn awaited_brokers(image: &Image) -> impl Iterator<Item = NodeId> {
+pub(super) fn silent_brokers(image: &Image) -> impl Iterator<Item = NodeId> {
     let has_reported_all = |node: &Node| node.is_active() && node.failed_log_dirs.is_empty();
     image.nodes().iter().filter(move |node| node.is_broker() && !has_reported_all(node)).map(|node| node.id)
+}
+
+/// Returns the brokers for which elections wait after the metadata is restored from an old copy. They include those
+/// that joined after that copy was made, and that only other brokers remember.
+pub(crate) fn awaited_brokers(image: &Image) -> impl Iterator<Item = NodeId> {
+    let remembered = image.nodes().iter().flat_map(|node| &node.registration.remembered_brokers).copied();
+    let unknown: BTreeSet<NodeId> =
+        remembered.filter(|node| image.nodes().last_registration(*node).is_none()).collect();
+    silent_brokers(image).chain(unknown)
 }
 
 /// Retries the elections that were postponed after a metadata restore. Call this after unfencing or removing a broker.

@@ -78,6 +78,8 @@ pub(super) fn register(draft: &mut Draft<'_>, request: &Register) -> Result<Brok
     validate(draft, request)?;
     let Register { node, previous_epoch, registration, .. } = request;
     let mut registration = registration.clone();
+    let is_unknown = |other: &NodeId| other != node && draft.image().nodes().last_registration(*other).is_none();
+    registration.remembered_brokers.retain(is_unknown);
     let is_registered = draft.image().nodes().get(*node).is_some();
     let before = draft.image().nodes().last_registration(*node).cloned();
     if let Some(before) = &before {

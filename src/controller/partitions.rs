@@ -94,7 +94,7 @@ pub(super) fn expand(draft: &mut Draft<'_>, request: &NewPartitions) -> Result<(
     {
         return Err(RejectionCode::BrokerNotAvailable.because(format!(
             "node {awaited} may know of deleted records in further partitions of {name}, and has not reported since \
-             the metadata was recovered: start or remove the node first"
+             the metadata was recovered: run `dohle explain partition {name}-0`"
         )));
     }
     let factor = topic.partition(PartitionIndex(0)).map_or(1, |partition| partition.original_replicas().count());

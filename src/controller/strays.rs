@@ -66,7 +66,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     let image = draft.image();
     let topic = request.topic;
     let holders = find_holders(image, topic)?;
-    if let Some(awaited) = elections::awaited_brokers(image).next() {
+    if let Some(awaited) = elections::silent_brokers(image).next() {
         return Err(RejectionCode::BrokerNotAvailable.because(explain_wait(image, awaited)));
     }
     let existing = image.topics().get(topic);

@@ -533,6 +533,7 @@ pub(crate) fn encode_registration(node: NodeId, epoch: BrokerEpoch, it: &Registr
         max_feature_level: it.max_feature_level.0,
         has_remote_store: it.has_remote_store,
         directory_created_ms: it.directory_created_at.map(|at| at.0),
+        remembered_brokers: it.remembered_brokers.iter().map(|node| node.0).collect(),
         registered_ms: 0, // set only when encoding a `NodeRegistered` record
     }
 }
@@ -568,6 +569,7 @@ pub(crate) fn decode_registration(it: proto::NodeRegistered) -> Result<Registrat
         max_feature_level: FeatureLevel(it.max_feature_level),
         has_remote_store: it.has_remote_store,
         directory_created_at: it.directory_created_ms.map(WallMillis),
+        remembered_brokers: it.remembered_brokers.into_iter().map(NodeId).collect(),
     })
 }
 

@@ -84,6 +84,9 @@ pub struct Registration {
     /// When the data directory was created, which differs in a copy of its files (T8). Only a node with
     /// `dohle.remote.url` reports it, and only if its file system records it.
     pub directory_created_at: Option<WallMillis>,
+    /// The brokers that the node knows from its earlier runs. The controller keeps only those that have never
+    /// registered according to its metadata, which must therefore have been rolled back.
+    pub remembered_brokers: Vec<NodeId>,
 }
 
 /// The way in which a node's previous process run ended. No election depends on it, because brokers report each log.
@@ -183,6 +186,7 @@ impl Registration {
             max_feature_level: FeatureLevel(1),
             has_remote_store: false,
             directory_created_at: None,
+            remembered_brokers: Vec::new(),
         }
     }
 }
@@ -211,6 +215,7 @@ impl Registration {
         let digest = digest.bytes(self.peer_address.as_bytes()).bytes(self.admin_address.as_bytes());
         let digest = self.rack.iter().fold(digest, |digest, rack| digest.bytes(rack.as_bytes()));
         let digest = self.directory_created_at.iter().fold(digest, |digest, at| digest.word(at.0 as u64));
+        let digest = self.remembered_brokers.iter().fold(digest, |it, node| it.bytes(b"broker").word(node.0 as u64));
         digest.bytes(self.version.as_bytes()).pair(self.has_remote_store.into(), self.max_feature_level.0)
     }
 }

@@ -219,6 +219,7 @@ fn broker_identity(
         max_feature_level: FeatureLevel::max_supported(&config.settings),
         has_remote_store: config.remote_url().is_some(),
         directory_created_at: config.remote_url().and_then(|_| world.disk.created_at(&config.data_dir)),
+        remembered_brokers: Vec::new(),
     };
     BrokerIdentity {
         node: membership.node,

@@ -403,6 +403,55 @@ fn a_backup_restores_topics_with_their_settings_and_later_records() {
     assert_eq!(end_offset(&cluster, "later"), RECORDS);
 }
 
+/// Restores a backup that lacks node 4, which has the only current replica. Node 3 has an outdated one.
+fn restore_without_newest_broker() -> Cluster {
+    let mut cluster = Cluster::start(3, &[]);
+    create_and_fill(&cluster, "orders");
+    wait_for_voters(&cluster);
+    let file = cluster.data_directory(1).join("backup").display().to_string();
+    json(&cluster, 1, &format!("metadata backup {file}"));
+
+    cluster.join();
+    cluster.stop(3);
+    wait_for_output(&cluster, 1, "config set min.insync.replicas=1 --topic orders", 0, "");
+    wait_for_output(&cluster, 1, "partition move orders-0 --replicas 4 --yes", 0, "");
+    let describe = || json_at(cluster.admin(1), "topic describe orders")["partitions"][0]["replicas"].clone();
+    poll_until("the partition has moved", describe, |replicas| *replicas == serde_json::json!([4]));
+    append(&cluster, "orders", RECORDS);
+    [4, 2, 1].into_iter().for_each(|id| cluster.stop(id));
+
+    (1..=3).for_each(|id| fs::remove_dir_all(cluster.data_directory(id).join("metadata")).unwrap());
+    assert_eq!(run_offline(&cluster, 1, &format!("metadata restore {file}")).0, Some(0));
+
+    // The brokers must still remember node 4 after a restart in the middle of the recovery.
+    for is_last in [false, true] {
+        (1..=3).for_each(|id| cluster.launch(id));
+        (1..=3).for_each(|id| cluster.wait_ready(id));
+        let awaits_node_4 = |status: &Value| status["awaited_brokers"] == serde_json::json!([4]);
+        poll_until("only node 4 is awaited", || json_at(cluster.admin(1), "cluster status"), awaits_node_4);
+        if !is_last {
+            [3, 2, 1].into_iter().for_each(|id| cluster.stop(id));
+        }
+    }
+    cluster
+}
+
+#[test]
+fn a_restore_waits_for_a_broker_that_joined_after_the_backup() {
+    let mut cluster = restore_without_newest_broker();
+    cluster.restart(4);
+    assert_eq!(end_offset(&cluster, "orders"), 2 * RECORDS);
+}
+
+#[test]
+fn an_unclean_election_gives_up_a_broker_that_joined_after_the_backup() {
+    let cluster = restore_without_newest_broker();
+    let is_explained = |(_, text): &(Option<i32>, String)| text.contains("start these brokers");
+    poll_until("the wait is explained", || dohle(&cluster, 1, "explain partition orders-0 -o json"), is_explained);
+    wait_for_output(&cluster, 1, "partition elect --all --unclean --yes", 0, "orders-0");
+    assert_eq!(end_offset(&cluster, "orders"), RECORDS);
+}
+
 #[test]
 fn a_node_does_not_join_a_competing_recovery() {
     let mut cluster = Cluster::start(3, &[]);

@@ -85,6 +85,7 @@ fn small_cluster() -> Arc<Image> {
         max_feature_level: FeatureLevel(1),
         has_remote_store: false,
         directory_created_at: None,
+        remembered_brokers: Vec::new(),
     };
     let state = PartitionState { isr: ReplicaSet::first(1), leader: Some(NODE), ..Default::default() };
     let partitions = vec![Partition { replicas: [NODE].into(), state }];

@@ -219,6 +219,7 @@ pub fn registration(incarnation: u8, directory: DirectoryId, roles: Roles) -> Re
         max_feature_level: FeatureLevel::MAX,
         has_remote_store: false,
         directory_created_at: None,
+        remembered_brokers: Vec::new(),
     }
 }
 

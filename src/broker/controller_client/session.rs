@@ -180,6 +180,10 @@ async fn report_and_unfence(
         broker.abort(&reason);
         return pending().await;
     }
+    if own_registration(broker, image, epoch).is_some() {
+        broker.storage().log_dirs.note_brokers(image);
+    }
+
     // The saved starts count only until an election, which any other report can cause.
     report_saved_starts(broker, image, epoch).await?;
 

@@ -36,6 +36,7 @@ fn registration() -> Registration {
         max_feature_level: FeatureLevel(1),
         has_remote_store: true,
         directory_created_at: Some(WallMillis(5)),
+        remembered_brokers: vec![NodeId(4)],
     }
 }
 

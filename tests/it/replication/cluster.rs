@@ -138,6 +138,7 @@ impl Cluster {
             max_feature_level: FeatureLevel(1),
             has_remote_store: false,
             directory_created_at: None,
+            remembered_brokers: Vec::new(),
         };
         if let Some(before) = self.image.nodes().get(id).filter(|before| !before.is_fenced()).map(|before| before.epoch)
         {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! cluster <identity>
-//! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash>
+//! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash> [<broker id>...]
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
 //!     <high watermark> <cleaned to> <start> <its epoch> <local|tiered|was-tiered>[@<origin of the start>]
 //!     <aborts in sealed segments> <aborts in the last segment> <origin> <end epoch>/<end offset>/<bytes>
@@ -16,11 +16,12 @@
 //!
 //! The short lines keep the starts that the metadata may have lost, if no copy has them any more.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::path::Path;
 
 use super::catalog::{DiskIndex, Entry, Place, RecalledStarts, SavedOffsets};
-use crate::base::ids::{BootstrapId, BrokerEpoch, LeaderEpoch, LogEnd, LogState, Offset, PartitionIndex};
+use crate::base::ids::{BootstrapId, BrokerEpoch, LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionIndex};
 use crate::broker::storage::copies::PartitionKey;
 use crate::log::{EndEstimate, LastShutdown, LogError, Manifest, TxnIndexCount};
 use crate::metadata::saved_start::{SavedStart, TieringPhase};
@@ -44,6 +45,8 @@ pub(super) struct RunStamp {
     /// The latest metadata that the broker had applied. The metadata is outdated if it does not continue from there.
     pub metadata_index: u64,
     pub metadata_hash: u64,
+    /// The cluster's brokers. After a recovery from older metadata, elections must wait for them too.
+    pub brokers: BTreeSet<NodeId>,
 }
 
 /// The contents of a checkpoint.
@@ -58,9 +61,11 @@ pub(super) fn encode<'a>(
     entries: impl Iterator<Item = &'a Entry>,
     starts_without_copy: &RecalledStarts,
 ) -> String {
-    let RunStamp { cluster, epoch, has_stopped, recovery, metadata_index, metadata_hash } = run;
+    let RunStamp { cluster, epoch, has_stopped, recovery, metadata_index, metadata_hash, brokers } = run;
     let status = if *has_stopped { "stopped" } else { "running" };
-    let mut text = format!("cluster {cluster}\nrun {epoch} {status} {recovery} {metadata_index} {metadata_hash}\n");
+    let mut text = format!("cluster {cluster}\nrun {epoch} {status} {recovery} {metadata_index} {metadata_hash}");
+    text.extend(brokers.iter().map(|node| format!(" {node}")));
+    text.push('\n');
     for entry in entries {
         encode_entry(&mut text, entry).expect("writing to a String cannot fail");
     }
@@ -160,6 +165,7 @@ fn parse_run<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<RunStamp> 
         recovery: fields.next()?.parse().ok()?,
         metadata_index: fields.next()?.parse().ok()?,
         metadata_hash: fields.next()?.parse().ok()?,
+        brokers: fields.map(|node| node.parse().ok().map(NodeId)).collect::<Option<_>>()?,
     })
 }
 
@@ -200,6 +206,7 @@ mod tests {
     #[test]
     fn checkpoint_round_trips_and_detects_any_damage() {
         let run = RunStamp { cluster: "lab".into(), epoch: BrokerEpoch(9), metadata_index: 12, ..RunStamp::default() };
+        let run = RunStamp { brokers: [NodeId(1), NodeId(4)].into(), ..run };
         let manifest = Manifest::unknown(TopicId(Uuid([7; 16])), PartitionIndex(3));
         let open = Entry::new(manifest, "crc".into(), 0, Place::Top);
         let offsets = SavedOffsets { recovery_point: Offset(8), high_watermark: Offset(7), ..SavedOffsets::default() };

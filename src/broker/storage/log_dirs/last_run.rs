@@ -7,6 +7,7 @@
 //! A run begins in three steps, so that a crash at any point loses no evidence. The conclusions go to the checkpoints
 //! first, then the ids of the disks are saved, and only then is the record replaced.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::MutexGuard;
@@ -18,7 +19,7 @@ use super::LogDirs;
 use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place};
 use super::checkpoint::RunStamp;
 use crate::base::disk::{Disk, OpenMode};
-use crate::base::ids::{BrokerEpoch, LogState, MetadataIndex, TopicId};
+use crate::base::ids::{BrokerEpoch, LogState, MetadataIndex, NodeId, TopicId};
 use crate::base::limits::MAX_LOGGED_PARTITIONS;
 use crate::base::mutants::Mutant;
 use crate::broker::storage::copies::Assignment;
@@ -287,6 +288,26 @@ impl LogDirs {
                 (stamp.metadata_index, stamp.metadata_hash) = (image.applied().0, image.hash().0);
             }
         });
+    }
+
+    /// Returns the brokers that the checkpoints list.
+    pub(crate) fn remembered_brokers(&self) -> Vec<NodeId> {
+        self.stamp().brokers.iter().copied().collect()
+    }
+
+    /// Has the checkpoints list the brokers of `image` soon, and those that a recovery is still waiting for.
+    pub(crate) fn note_brokers(&self, image: &Image) {
+        let saved = self.stamp().brokers.clone();
+        let mut brokers: BTreeSet<NodeId> = image.nodes().iter().filter(|it| it.is_broker()).map(|it| it.id).collect();
+        let unknown: Vec<_> = saved.iter().filter(|node| image.nodes().last_registration(**node).is_none()).collect();
+        let mut partitions = image.topics().iter().flat_map(Topic::partitions);
+        if !unknown.is_empty() && partitions.any(|(_, partition)| partition.state.awaits_recovery) {
+            brokers.extend(unknown);
+        }
+        if brokers != saved {
+            self.update_stamp(|stamp| stamp.brokers = brokers);
+            self.dirs.iter().for_each(|dir| dir.checkpoint_due.notify_one());
+        }
     }
 
     fn update_stamp(&self, change: impl FnOnce(&mut RunStamp)) {
