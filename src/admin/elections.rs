@@ -77,8 +77,11 @@ fn describe_risk(image: &Image, (topic, index, partition): Located<'_>) -> Strin
     let best = replicas().filter_map(|node| usable_report(node)?.end).max();
     let mut risk = describe_loss(best, image.remote().live_log(topic.id, index));
 
-    let absent: Vec<String> =
-        replicas().filter(|node| usable_report(*node).is_none()).map(|node| node.to_string()).collect();
+    let mut absent: Vec<NodeId> = replicas().filter(|node| usable_report(*node).is_none()).collect();
+    if partition.state.awaits_recovery {
+        absent.extend(image.nodes().forgotten_brokers());
+    }
+    let absent: Vec<String> = absent.iter().map(NodeId::to_string).collect();
     if !absent.is_empty() {
         risk += &format!("; node(s) {} may still have them", absent.join(","));
     }

@@ -24,6 +24,7 @@ use crate::metadata::nodes::{LogReports, Node, NodeState};
 use crate::metadata::partitions::{LeaderRecovery, MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::PartitionChange;
 use crate::metadata::{Image, MetadataRecord};
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -86,6 +87,8 @@ pub(super) struct Elector<'a> {
     unclean: bool,
     /// Whether the topic's durability is `fsync`.
     uses_fsync: bool,
+    /// Whether a recovery must wait for a broker. It is computed at most once, because that visits all nodes.
+    has_awaited_broker: OnceCell<bool>,
 }
 
 /// The replicas of a partition, grouped by their suitability as leader.
@@ -108,7 +111,15 @@ impl<'a> Elector<'a> {
     fn at(image: &'a Image, now: WallMillis, topic: TopicId) -> Self {
         let min_insync_replicas = image.configs().min_insync_replicas(topic);
         let unclean = image.configs().unclean_leader_election(topic);
-        Self { image, now, topic, min_insync_replicas, unclean, uses_fsync: image.configs().commits_are_flushed(topic) }
+        let uses_fsync = image.configs().commits_are_flushed(topic);
+        Self { image, now, topic, min_insync_replicas, unclean, uses_fsync, has_awaited_broker: OnceCell::new() }
+    }
+
+    fn has_awaited_broker(&self) -> bool {
+        let has_silent_broker = || silent_brokers(self.image).next().is_some();
+        *self
+            .has_awaited_broker
+            .get_or_init(|| has_silent_broker() || !self.image.nodes().forgotten_brokers().is_empty())
     }
 
     /// Computes the partition's new state and adds it to `changes` if it differs from the current state.
@@ -258,7 +269,7 @@ impl<'a> Elector<'a> {
             min_isr: partition.effective_min_isr(self.min_insync_replicas),
             unclean,
             is_elr_outdated: state.awaits_recovery,
-            may_lack_replicas: state.awaits_recovery && awaited_brokers(self.image).next().is_some(),
+            may_lack_replicas: state.awaits_recovery && self.has_awaited_broker(),
         })
     }
 
@@ -536,10 +547,7 @@ pub(super) fn silent_brokers(image: &Image) -> impl Iterator<Item = NodeId> {
 /// Returns the brokers for which elections wait after the metadata is restored from an old copy. They include those
 /// that joined after that copy was made, and that only other brokers remember.
 pub(crate) fn awaited_brokers(image: &Image) -> impl Iterator<Item = NodeId> {
-    let remembered = image.nodes().iter().flat_map(|node| &node.registration.remembered_brokers).copied();
-    let unknown: BTreeSet<NodeId> =
-        remembered.filter(|node| image.nodes().last_registration(*node).is_none()).collect();
-    silent_brokers(image).chain(unknown)
+    silent_brokers(image).chain(image.nodes().forgotten_brokers())
 }
 
 /// Retries the elections that were postponed after a metadata restore. Call this after unfencing or removing a broker.

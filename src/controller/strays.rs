@@ -69,6 +69,16 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     if let Some(awaited) = elections::silent_brokers(image).next() {
         return Err(RejectionCode::BrokerNotAvailable.because(explain_wait(image, awaited)));
     }
+
+    // An unclean election of the waiting partitions gives up a broker that the metadata does not know.
+    if let Some(node) = image.nodes().forgotten_brokers().first()
+        && image.awaits_recovery()
+    {
+        return Err(RejectionCode::BrokerNotAvailable.because(format!(
+            "node {node} joined after the metadata was saved, and may hold a more complete replica: start it first, or \
+             give it up with `dohle partition elect --all --unclean`"
+        )));
+    }
     let existing = image.topics().get(topic);
     let first = PartitionIndex(existing.map_or(0, Topic::partition_count) as i32);
     let mut partitions = build_partitions(&holders, first)?;

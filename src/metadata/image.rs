@@ -196,6 +196,11 @@ impl Image {
         RemoteLog { version, ..RemoteLog::UNKNOWN }
     }
 
+    /// Returns whether any partition has had no leader since a recovery. May visit every partition.
+    pub(crate) fn awaits_recovery(&self) -> bool {
+        self.topics.iter().flat_map(Topic::partitions).any(|(_, partition)| partition.state.awaits_recovery)
+    }
+
     /// Returns whether lost metadata may have had a later start of a partition, which only the brokers still know.
     pub(crate) fn may_lack_start(&self, (topic, index): (TopicId, PartitionIndex)) -> bool {
         let deleted = || self.restorable().get(topic).map(|deleted| &*deleted.topic);

@@ -23,7 +23,7 @@ use crate::base::ids::{
 use crate::config::Roles;
 use crate::config::listener::Protocol;
 use imbl::OrdMap;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A registered node.
@@ -285,9 +285,16 @@ impl Nodes {
         self.ids().find(|(_, owner)| *owner == directory).map(|(node, _)| node)
     }
 
-    /// Returns the next unallocated node id. Ids start at 1.
+    /// Returns the brokers that have joined after this metadata was saved, and that only other brokers remember.
+    pub(crate) fn forgotten_brokers(&self) -> BTreeSet<NodeId> {
+        let remembered = self.iter().flat_map(|node| &node.registration.remembered_brokers).copied();
+        remembered.filter(|node| self.last_registration(*node).is_none()).collect()
+    }
+
+    /// Returns the next unallocated node id. Ids start at 1. A new node must not pass for a forgotten broker.
     pub(crate) fn next_id(&self) -> NodeId {
-        NodeId(self.ids.keys().next_back().map_or(1, |last| (last.0 + 1).max(1)))
+        let last = self.ids.keys().next_back().copied().max(self.forgotten_brokers().pop_last());
+        NodeId(last.map_or(1, |last| last.0.saturating_add(1).max(1)))
     }
 
     pub(super) fn allocate_id(&mut self, node: NodeId, directory: DirectoryId) -> Option<DirectoryId> {

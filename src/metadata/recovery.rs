@@ -41,6 +41,7 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
             MetadataRecord::NodeUnfenced { .. } | MetadataRecord::NodeShuttingDown { .. } => return None,
             // These may be out of date, and every broker reports them again.
             MetadataRecord::NodeSavedStarts { .. } => return None,
+            MetadataRecord::NodeRegistered { registration, .. } => registration.remembered_brokers.clear(),
             MetadataRecord::PartitionsCreated { partitions, .. } => {
                 partitions.iter_mut().for_each(|partition| await_recovery(partition, next.epoch()));
             }

@@ -410,6 +410,7 @@ fn restore_without_newest_broker() -> Cluster {
     wait_for_voters(&cluster);
     let file = cluster.data_directory(1).join("backup").display().to_string();
     json(&cluster, 1, &format!("metadata backup {file}"));
+    create_and_fill(&cluster, "later");
 
     cluster.join();
     cluster.stop(3);
@@ -448,7 +449,13 @@ fn an_unclean_election_gives_up_a_broker_that_joined_after_the_backup() {
     let cluster = restore_without_newest_broker();
     let is_explained = |(_, text): &(Option<i32>, String)| text.contains("start these brokers");
     poll_until("the wait is explained", || dohle(&cluster, 1, "explain partition orders-0 -o json"), is_explained);
-    wait_for_output(&cluster, 1, "partition elect --all --unclean --yes", 0, "orders-0");
+    let strays = json(&cluster, 1, "stray list");
+    let adopt = format!("stray adopt {} --partitions 1", strays[0]["topic_id"].as_str().unwrap());
+    let (code, output) = dohle(&cluster, 1, &adopt);
+    assert!(code != Some(0) && output.contains("joined after the metadata was saved"), "{output}");
+
+    wait_for_output(&cluster, 1, "partition elect --all --unclean --yes", 0, "node(s) 4 may still have them");
+    wait_for_output(&cluster, 1, &adopt, 0, "");
     assert_eq!(end_offset(&cluster, "orders"), RECORDS);
 }
 

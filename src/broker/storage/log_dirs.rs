@@ -138,7 +138,7 @@ impl LogDirs {
                 let dir = dir.path.display();
                 warn!(event = "log_dir.outdated", %dir, "a log directory is out of date and may be missing records");
             }
-            stamp.brokers.extend(found.iter().flat_map(|it| &it.brokers));
+            stamp.brokers.extend(contents.run.iter().flat_map(|run| &run.brokers));
             if let Some(found) = found.filter(|it| it.recovery == stamp.recovery)
                 && found.metadata_index > stamp.metadata_index
             {

@@ -115,8 +115,8 @@ fn encode_start(text: &mut String, start: SavedStart, origin: Option<BootstrapId
 /// Parses a checkpoint. Every entry is `Gone` until the scan finds its directory.
 pub(super) fn parse(path: &Path, bytes: &[u8], disk: DiskIndex) -> Result<Checkpoint, LogError> {
     let malformed = |line| {
-        let reason = "the checkpoint is damaged. Delete it to recover the logs on this disk from their segments. If the \
-                      metadata was lost too and topics are tiered, read docs/troubleshoot.md first";
+        let reason = "the checkpoint is damaged. Delete it to recover the logs on this disk from their segments. If \
+                      the metadata was lost too and topics are tiered, read docs/troubleshoot.md first";
         LogError::Malformed { path: path.into(), line, reason }
     };
     let text = String::from_utf8_lossy(bytes);

@@ -300,8 +300,10 @@ impl LogDirs {
         let saved = self.stamp().brokers.clone();
         let mut brokers: BTreeSet<NodeId> = image.nodes().iter().filter(|it| it.is_broker()).map(|it| it.id).collect();
         let unknown: Vec<_> = saved.iter().filter(|node| image.nodes().last_registration(**node).is_none()).collect();
-        let mut partitions = image.topics().iter().flat_map(Topic::partitions);
-        if !unknown.is_empty() && partitions.any(|(_, partition)| partition.state.awaits_recovery) {
+
+        // After an accidental bootstrap, an operator may yet restore a backup of the cluster that has written the logs.
+        let has_foreign_log = || self.catalog().iter().any(|(_, it)| it.origin.is_some_and(|it| it != self.bootstrap));
+        if !unknown.is_empty() && (image.awaits_recovery() || has_foreign_log()) {
             brokers.extend(unknown);
         }
         if brokers != saved {
