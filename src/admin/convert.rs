@@ -52,7 +52,7 @@ pub(super) fn cluster(
     for node in nodes.iter_mut().filter(|node| quorum.wiped.contains(&node.node_id)) {
         node.set_state(proto::NodeState::Wiped);
     }
-    let awaiting = image.topics().iter().flat_map(Topic::partitions).filter(|(_, it)| it.state.awaits_recovery).count();
+    let awaiting = image.awaiting_recovery().count();
     proto::ClusterStatus {
         partitions_awaiting_recovery: awaiting as u64,
         awaited_brokers: awaited_brokers(image).filter(|_| awaiting > 0).map(|node| node.0).collect(),

@@ -71,8 +71,9 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     }
 
     // An unclean election of the waiting partitions gives up a broker that the metadata does not know.
+    let can_be_elected = |partition: &Partition| partition.replicas.iter().any(|node| image.nodes().is_active(*node));
     if let Some(node) = image.nodes().forgotten_brokers().first()
-        && image.awaits_recovery()
+        && image.awaiting_recovery().any(can_be_elected)
     {
         return Err(RejectionCode::BrokerNotAvailable.because(format!(
             "node {node} joined after the metadata was saved, and may hold a more complete replica: start it first, or \

@@ -12,6 +12,7 @@ use super::hash::{Digest, DigestKind};
 use super::mirrors::{MirrorId, MirroredTopic, Mirrors};
 use super::nodes::Nodes;
 use super::owners::Owners;
+use super::partitions::Partition;
 use super::past_names::PastNames;
 use super::quotas::Quotas;
 use super::record::{Activation, FeatureLevel};
@@ -196,9 +197,10 @@ impl Image {
         RemoteLog { version, ..RemoteLog::UNKNOWN }
     }
 
-    /// Returns whether any partition has had no leader since a recovery. May visit every partition.
-    pub(crate) fn awaits_recovery(&self) -> bool {
-        self.topics.iter().flat_map(Topic::partitions).any(|(_, partition)| partition.state.awaits_recovery)
+    /// Returns the partitions that have had no leader since a recovery. May visit every partition.
+    pub(crate) fn awaiting_recovery(&self) -> impl Iterator<Item = &Partition> {
+        let partitions = self.topics.iter().flat_map(Topic::partitions).map(|(_, partition)| partition);
+        partitions.filter(|partition| partition.state.awaits_recovery)
     }
 
     /// Returns whether lost metadata may have had a later start of a partition, which only the brokers still know.

@@ -295,7 +295,7 @@ impl LogDirs {
         self.stamp().brokers.iter().copied().collect()
     }
 
-    /// Has the checkpoints list the brokers of `image` soon, and those that a recovery is still waiting for.
+    /// Notes the brokers of `image` and those that a recovery may still need. A change brings the checkpoints forward.
     pub(crate) fn note_brokers(&self, image: &Image) {
         let saved = self.stamp().brokers.clone();
         let mut brokers: BTreeSet<NodeId> = image.nodes().iter().filter(|it| it.is_broker()).map(|it| it.id).collect();
@@ -303,7 +303,7 @@ impl LogDirs {
 
         // After an accidental bootstrap, an operator may yet restore a backup of the cluster that has written the logs.
         let has_foreign_log = || self.catalog().iter().any(|(_, it)| it.origin.is_some_and(|it| it != self.bootstrap));
-        if !unknown.is_empty() && (image.awaits_recovery() || has_foreign_log()) {
+        if !unknown.is_empty() && (image.awaiting_recovery().next().is_some() || has_foreign_log()) {
             brokers.extend(unknown);
         }
         if brokers != saved {
