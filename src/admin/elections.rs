@@ -84,6 +84,9 @@ fn describe_risk(image: &Image, (topic, index, partition): Located<'_>) -> Strin
     let absent: Vec<String> = absent.iter().map(NodeId::to_string).collect();
     if !absent.is_empty() {
         risk += &format!("; node(s) {} may still have them", absent.join(","));
+        if partition.state.awaits_recovery {
+            risk += ", and any records that only they have deleted become readable again";
+        }
     }
     risk
 }

@@ -424,16 +424,15 @@ fn restore_without_newest_broker() -> Cluster {
     (1..=3).for_each(|id| fs::remove_dir_all(cluster.data_directory(id).join("metadata")).unwrap());
     assert_eq!(run_offline(&cluster, 1, &format!("metadata restore {file}")).0, Some(0));
 
+    (1..=3).for_each(|id| cluster.restart(id));
+
     // The brokers must still remember node 4 after a restart in the middle of the recovery.
-    for is_last in [false, true] {
-        (1..=3).for_each(|id| cluster.launch(id));
-        (1..=3).for_each(|id| cluster.wait_ready(id));
-        let awaits_node_4 = |status: &Value| status["awaited_brokers"] == serde_json::json!([4]);
-        poll_until("only node 4 is awaited", || json_at(cluster.admin(1), "cluster status"), awaits_node_4);
-        if !is_last {
-            [3, 2, 1].into_iter().for_each(|id| cluster.stop(id));
-        }
+    for id in 1..=3 {
+        cluster.stop(id);
+        cluster.restart(id);
     }
+    let awaits_node_4 = |status: &Value| status["awaited_brokers"] == serde_json::json!([4]);
+    poll_until("only node 4 is awaited", || json_at(cluster.admin(1), "cluster status"), awaits_node_4);
     cluster
 }
 
@@ -454,7 +453,7 @@ fn an_unclean_election_gives_up_a_broker_that_joined_after_the_backup() {
     let (code, output) = dohle(&cluster, 1, &adopt);
     assert!(code != Some(0) && output.contains("joined after the metadata was saved"), "{output}");
 
-    wait_for_output(&cluster, 1, "partition elect --all --unclean --yes", 0, "node(s) 4 may still have them");
+    wait_for_output(&cluster, 1, "partition elect --all --unclean --yes", 0, "node(s) 4 may still have them, and any");
     wait_for_output(&cluster, 1, &adopt, 0, "");
     assert_eq!(end_offset(&cluster, "orders"), RECORDS);
 }
