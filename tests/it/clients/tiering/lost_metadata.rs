@@ -257,7 +257,9 @@ fn a_list_that_a_compacted_topic_has_ignored_is_not_adopted_when_tiering_is_swit
         wait_for_output(cluster, 1, &format!("topic alter {JOBS} --config {config} --yes"), 0, "");
     };
     back_up_plain_topic(&cluster);
-    alter(&cluster, "cleanup.policy=compact");
+
+    // The records have no keys, so a compaction pass would remove them.
+    alter(&cluster, "cleanup.policy=compact --config min.compaction.lag.ms=604800000");
     let backup = back_up(&cluster, "compacted-backup");
     alter(&cluster, "cleanup.policy=delete --config local.retention.ms=-2 --config remote.storage.enable=true");
     let mut topic = Topic::new(&cluster, JOBS);
