@@ -21,8 +21,8 @@ use crate::controller::{Command, RemoteAction, RemoteCommand, RemoteLogChange};
 use crate::metadata::remote::RemoteLog;
 use crate::metadata::saved_start::SavedStart;
 use crate::partition::{
-    Partition, PartitionError, RecoveredList, RestartStep, RestartWork, StartState, find_missed_deletion,
-    find_recovered_list,
+    Partition, PartitionError, RecoveredList, RestartStep, RestartWork, StartState, check_not_outdated,
+    find_missed_deletion, find_recovered_list,
 };
 use crate::remote::{RemoteAccess, RemoteError};
 
@@ -237,11 +237,13 @@ impl Restart {
                 return Err(StepError::LaterEpoch(list.leader_epoch));
             }
             RecoveredList::Newer(list, segments, start) => {
-                let uploaded = RemoteLog { start, segments: Some(segments), ..RemoteLog::default() };
+                let version = list.version;
+                let uploaded =
+                    RemoteLog { start, version: Some(version), segments: Some(segments), ..Default::default() };
                 if self.on_worker(move |_, partition| partition.is_compacted_copy_of(uploaded)).await {
                     RemoteAction::Confirm { has_ignored_list: true }
                 } else {
-                    let version = list.version;
+                    self.check_not_outdated(uploaded).await?;
                     RemoteAction::Commit { previous: remote.version, version, start, segments: Some(segments) }
                 }
             }
@@ -249,9 +251,18 @@ impl Restart {
                 Some(version) => RemoteAction::Commit { previous: Some(version), version, start, segments: None },
                 None => return Ok(None),
             },
-            RecoveredList::Unchanged => RemoteAction::Confirm { has_ignored_list: false },
+            RecoveredList::Unchanged => {
+                self.check_not_outdated(remote).await?;
+                RemoteAction::Confirm { has_ignored_list: false }
+            }
         };
         Ok(Some(action))
+    }
+
+    async fn check_not_outdated(&self, log: RemoteLog) -> Result<(), RemoteError> {
+        let saved_start = self.on_worker(|_, partition| partition.saved_start()).await;
+        let key = (self.partition.topic, self.partition.index);
+        check_not_outdated(key, log, saved_start, self.broker.image().remote().store())
     }
 
     /// Compares `remote` with the store. Returns `None` if the metadata has replaced it in the meantime, because a turn

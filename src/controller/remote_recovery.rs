@@ -25,7 +25,11 @@ pub(super) fn report_saved_starts(
     let is_known = saved_starts.iter().all(|(key, start)| known.get(key) == Some(start));
     if !is_known || saved_starts.is_empty() != known.is_empty() {
         draft.record(MetadataRecord::NodeSavedStarts { node, saved_starts: Arc::clone(saved_starts) });
-        record_awaited_starts(draft);
+
+        // The starts of earlier reports have been recorded already.
+        record_saved_starts(draft, |image, topic, index| {
+            saved_starts.contains_key(&(topic, index)) && awaits_recovery(image, topic, index)
+        });
     }
     Ok(())
 }
@@ -35,8 +39,9 @@ pub(super) fn report_saved_starts(
 pub(super) fn skip_saved_epochs(image: &Image, topic: TopicId, first: PartitionIndex, partitions: &mut [Partition]) {
     for (index, partition) in (first.0..).map(PartitionIndex).zip(partitions) {
         let reported = image.nodes().iter().filter_map(|node| node.saved_starts.get(&(topic, index)));
-        if let Some(latest) = reported.max().filter(|start| start.leader_epoch >= partition.state.leader_epoch) {
-            partition.state.leader_epoch = latest.leader_epoch.next();
+        let latest = reported.map(|start| start.leader_epoch).max();
+        if let Some(latest) = latest.filter(|epoch| *epoch >= partition.state.leader_epoch) {
+            partition.state.leader_epoch = latest.next();
             partition.state.unclean_epoch = Some(partition.state.leader_epoch);
         }
     }
@@ -45,10 +50,12 @@ pub(super) fn skip_saved_epochs(image: &Image, topic: TopicId, first: PartitionI
 /// Records the reported starts of the partitions that await a recovery. A later report does not count, because the
 /// leader may have finished its search.
 pub(super) fn record_awaited_starts(draft: &mut Draft<'_>) {
-    record_saved_starts(draft, |image, topic, index| {
-        let partition = image.topics().get(topic).and_then(|found| found.partition(index));
-        partition.is_some_and(|partition| partition.state.awaits_recovery)
-    });
+    record_saved_starts(draft, awaits_recovery);
+}
+
+fn awaits_recovery(image: &Image, topic: TopicId, index: PartitionIndex) -> bool {
+    let partition = image.topics().get(topic).and_then(|found| found.partition(index));
+    partition.is_some_and(|partition| partition.state.awaits_recovery)
 }
 
 /// Keeps the latest reported start of each partition that `is_selected` in its recovered remote log.
@@ -75,7 +82,7 @@ pub(super) fn record_saved_starts(
             None => current.unwrap_or(RemoteLog::removed(None)),
         };
         if let Some(recovery) = &mut log.recovery {
-            recovery.saved_start = starts.into_iter().fold(recovery.saved_start, SavedStart::max);
+            recovery.saved_start = starts.into_iter().fold(recovery.saved_start, SavedStart::merge);
         }
         if Some(log) != current {
             changed.entry(topic).or_default().push((index, Some(log)));

@@ -5,8 +5,6 @@
 //! Decoding is strict and never skips data. An unknown record type, an unsupported feature level, an id of the wrong
 //! length or mismatched columns cause an error that includes the position in the log.
 
-use std::collections::BTreeMap;
-
 use super::configs::{ConfigName, ConfigScope, ConfigValue};
 use super::deleted::Deletion;
 use super::features::Feature;
@@ -17,7 +15,9 @@ use super::mirror_codec::{decode_mirror_record, encode_mirror_record};
 use super::nodes::{BootKind, BrokerEndpoint, LogReport, LogReports, Registration, StrayTopic, Strays};
 use super::past_names::PastName;
 use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, Receipt, RecordOrigin};
-use super::remote_codec::{decode_remote_record, decode_saved_starts, encode_remote_record, encode_saved_starts};
+use super::remote_codec::{
+    decode_remote_record, decode_saved_starts, encode_by_topic, encode_remote_record, encode_saved_starts,
+};
 use super::security::AclVersion;
 use super::security_codec::{
     credential_record, decode_acl, decode_credential_record, decode_quota_record, decode_stage, encode_acl,
@@ -662,17 +662,12 @@ pub(crate) fn decode_strays(topics: Vec<proto::TopicLogs>) -> Result<Strays, Mal
 }
 
 pub(crate) fn encode_log_reports(log_reports: &LogReports) -> Vec<proto::TopicLogs> {
-    let mut topics: BTreeMap<TopicId, Vec<proto::PartitionLog>> = BTreeMap::new();
-    for ((id, index), report) in log_reports {
-        topics.entry(*id).or_default().push(proto::PartitionLog {
-            leader_epoch: report.leader_epoch.0,
-            state: encode_log_state(report.state).into(),
-            has_no_end: report.end.is_none(),
-            ..encode_log(*index, report.end.unwrap_or(LogEnd::EMPTY))
-        });
-    }
-    let encode = |(key, logs): (TopicId, _)| proto::TopicLogs { topic_id: id(key.0), logs, ..Default::default() };
-    topics.into_iter().map(encode).collect()
+    encode_by_topic(log_reports, |index, report| proto::PartitionLog {
+        leader_epoch: report.leader_epoch.0,
+        state: encode_log_state(report.state).into(),
+        has_no_end: report.end.is_none(),
+        ..encode_log(index, report.end.unwrap_or(LogEnd::EMPTY))
+    })
 }
 
 pub(crate) fn decode_log_reports(topics: &[proto::TopicLogs]) -> Result<LogReports, MalformedRecord> {

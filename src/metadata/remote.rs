@@ -71,7 +71,7 @@ pub struct LogRecovery {
     /// The start in the recovered metadata. An adopted list can lower the start to this offset, because the list may
     /// have records of a later epoch, to which the saved start does not apply.
     pub recovered_start: Offset,
-    /// The greatest start that a replica has reported since the recovery.
+    /// The latest start that a replica has reported since the recovery.
     pub saved_start: SavedStart,
     /// Whether an operator has given up the remote records. The leader then only applies the saved start.
     pub skips_store: bool,
@@ -110,6 +110,11 @@ impl RemoteLog {
     /// Returns the offset below which a new segment list cannot lower the start.
     pub(crate) fn firm_start(&self) -> Offset {
         self.recovery.map_or(self.start, |recovery| recovery.recovered_start)
+    }
+
+    /// Returns the start, including a reported one that the leader has yet to apply.
+    pub(crate) fn known_start(&self) -> Offset {
+        self.recovery.map_or(self.start, |recovery| self.start.max(recovery.saved_start.offset))
     }
 
     /// Returns this log as it is after a recovery. An earlier order to skip the store may be out of date.

@@ -131,19 +131,26 @@ pub(crate) fn decode_log(it: proto::RemoteLog) -> RemoteLog {
     }
 }
 
-pub(crate) fn encode_saved_starts(starts: &SavedStarts) -> Vec<proto::TopicLogs> {
+/// Encodes a node's report, which has one value for each partition.
+pub(super) fn encode_by_topic<T>(
+    report: &BTreeMap<(TopicId, PartitionIndex), T>,
+    encode_log: impl Fn(PartitionIndex, &T) -> proto::PartitionLog,
+) -> Vec<proto::TopicLogs> {
     let mut topics: BTreeMap<TopicId, Vec<proto::PartitionLog>> = BTreeMap::new();
-    for ((topic, index), start) in starts {
-        let saved_start = encode_saved_start(*start);
-        topics.entry(*topic).or_default().push(proto::PartitionLog {
-            partition: index.0,
-            saved_start,
-            ..Default::default()
-        });
+    for ((topic, index), value) in report {
+        topics.entry(*topic).or_default().push(encode_log(*index, value));
     }
     let encode =
         |(topic, logs): (TopicId, _)| proto::TopicLogs { topic_id: encode_id(topic.0), logs, ..Default::default() };
     topics.into_iter().map(encode).collect()
+}
+
+pub(crate) fn encode_saved_starts(starts: &SavedStarts) -> Vec<proto::TopicLogs> {
+    encode_by_topic(starts, |index, start| proto::PartitionLog {
+        partition: index.0,
+        saved_start: encode_saved_start(*start),
+        ..Default::default()
+    })
 }
 
 pub(crate) fn decode_saved_starts(topics: &[proto::TopicLogs]) -> Result<SavedStarts, MalformedRecord> {
@@ -163,13 +170,18 @@ fn encode_saved_start(start: SavedStart) -> Option<proto::SavedStart> {
         leader_epoch: start.leader_epoch.0,
         offset: start.offset.0,
         is_tiered: start.is_tiered(),
+        compacted_at: start.compacted_at.0,
     })
 }
 
 fn decode_saved_start(it: Option<proto::SavedStart>) -> SavedStart {
-    let Some(proto::SavedStart { leader_epoch, offset, is_tiered }) = it else { return SavedStart::NONE };
-    let tiering = if is_tiered { TieringPhase::Active } else { TieringPhase::Ended };
-    SavedStart { leader_epoch: LeaderEpoch(leader_epoch), offset: Offset(offset), tiering }
+    let Some(it) = it else { return SavedStart::NONE };
+    SavedStart {
+        leader_epoch: LeaderEpoch(it.leader_epoch),
+        offset: Offset(it.offset),
+        tiering: if it.is_tiered { TieringPhase::Active } else { TieringPhase::Ended },
+        compacted_at: MetadataIndex(it.compacted_at),
+    }
 }
 
 pub(crate) fn encode_upload_id(id: UploadId) -> proto::UploadId {

@@ -1,27 +1,28 @@
 //! The start that a replica saves in its checkpoint, so that it survives the loss of the metadata (T6).
 //!
 //! Any one replica may have missed a deletion, or may not have saved it yet. So after a recovery every broker reports
-//! what its checkpoints have, even of partitions whose logs it no longer has, and the greatest value counts.
+//! what its checkpoints have, even of partitions whose logs it no longer has, and the latest value counts.
 
 use std::collections::BTreeMap;
 
 use super::hash::Digest;
 use super::partitions::PartitionState;
-use super::remote::RemoteLog;
-use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use super::remote::{RemoteLog, UploadId};
+use crate::base::ids::{LeaderEpoch, MetadataIndex, Offset, PartitionIndex, TopicId};
 
 /// The starts that one broker has saved. None of them is [`SavedStart::NONE`].
 pub type SavedStarts = BTreeMap<(TopicId, PartitionIndex), SavedStart>;
 
 /// States that the records before `offset` have been deleted, as far as they existed in `leader_epoch`.
 ///
-/// Once tiering is off, an unclean election can assign those offsets again, but only in a later epoch. The order of the
-/// fields makes the later of two values the greater one.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+/// Once tiering is off, an unclean election can assign those offsets again, but only in a later epoch.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct SavedStart {
     pub leader_epoch: LeaderEpoch,
     pub offset: Offset,
     pub tiering: TieringPhase,
+    /// The index of metadata in which tiering had ended, if a replica has compacted its log since. Otherwise it is 0.
+    pub compacted_at: MetadataIndex,
 }
 
 /// A partition's use of the store, as far as one replica knows it.
@@ -52,15 +53,31 @@ impl TieringPhase {
 
 impl SavedStart {
     /// The value of a replica that has never been tiered, or has lost its checkpoint.
-    pub const NONE: Self = Self { leader_epoch: LeaderEpoch(0), offset: Offset(0), tiering: TieringPhase::Never };
+    pub const NONE: Self = Self {
+        leader_epoch: LeaderEpoch(0),
+        offset: Offset(0),
+        tiering: TieringPhase::Never,
+        compacted_at: MetadataIndex(0),
+    };
 
     /// Returns the value for a deletion that a leader has made after tiering was switched off.
     pub(crate) fn after_tiering(leader_epoch: LeaderEpoch, offset: Offset) -> Self {
-        Self { leader_epoch, offset, tiering: TieringPhase::Ended }
+        Self { leader_epoch, offset, tiering: TieringPhase::Ended, ..Self::NONE }
+    }
+
+    /// Returns the later start and the later compaction, which different replicas may have saved.
+    pub(crate) fn merge(self, other: Self) -> Self {
+        let later = std::cmp::max_by_key(self, other, |start| (start.leader_epoch, start.offset, start.tiering));
+        Self { compacted_at: self.compacted_at.max(other.compacted_at), ..later }
     }
 
     pub(crate) fn is_tiered(self) -> bool {
         self.tiering == TieringPhase::Active
+    }
+
+    /// Returns whether the segment list of this version can have values whose tombstones compaction has removed.
+    pub(crate) fn is_compacted_since(self, version: UploadId) -> bool {
+        version.index < self.compacted_at
     }
 
     /// Returns what to save once the metadata has this `state` and this `recorded` log, which may be a removed one.
@@ -68,18 +85,19 @@ impl SavedStart {
         let leader_epoch = state.leader_epoch;
         match recorded.filter(|log| !log.is_removed) {
             // Recovered metadata can lack deletions and uploads that this replica has seen.
-            Some(RemoteLog { recovery: Some(recovery), .. }) => self.max(recovery.saved_start),
+            Some(RemoteLog { recovery: Some(recovery), .. }) => self.merge(recovery.saved_start),
             None if state.awaits_recovery => self,
             // A follower can receive a later deletion from its leader before its metadata has the end of tiering.
             Some(remote) if self.leader_epoch == leader_epoch && self.offset > remote.start => self,
-            Some(remote) => Self { leader_epoch, offset: remote.start, tiering: TieringPhase::Active },
+            Some(remote) => Self { leader_epoch, offset: remote.start, tiering: TieringPhase::Active, ..self },
             None if recorded.is_some() || self.is_tiered() => Self { tiering: TieringPhase::Ended, ..self },
             None => self,
         }
     }
 
     pub(super) fn digest(self, digest: Digest) -> Digest {
-        digest.pair(self.leader_epoch.0 as u32, self.tiering as u32).word(self.offset.0 as u64)
+        let digest = digest.pair(self.leader_epoch.0 as u32, self.tiering as u32);
+        digest.word(self.offset.0 as u64).word(self.compacted_at.0)
     }
 }
 
@@ -90,7 +108,19 @@ mod tests {
     use crate::metadata::remote::LogRecovery;
 
     fn start(leader_epoch: i32, offset: i64, tiering: TieringPhase) -> SavedStart {
-        SavedStart { leader_epoch: LeaderEpoch(leader_epoch), offset: Offset(offset), tiering }
+        SavedStart { leader_epoch: LeaderEpoch(leader_epoch), offset: Offset(offset), tiering, ..SavedStart::NONE }
+    }
+
+    #[test]
+    fn a_compaction_outlasts_every_later_start() {
+        let compacted = |start| SavedStart { compacted_at: MetadataIndex(9), ..start };
+        let older = compacted(start(3, 50, Ended));
+        let newer = start(4, 20, Active);
+        assert_eq!([older.merge(newer), newer.merge(older)], [compacted(newer); 2]);
+
+        let led = PartitionState { leader_epoch: LeaderEpoch(4), ..PartitionState::default() };
+        let tiered_again = RemoteLog { start: Offset(20), ..RemoteLog::default() };
+        assert_eq!(older.follow(&led, Some(tiered_again)), compacted(newer));
     }
 
     #[test]

@@ -438,7 +438,8 @@ impl PartitionInner {
         if let Role::Leading(leader) = &mut self.role {
             leader.core.on_log_start(start);
             if must_save {
-                self.saved_start = SavedStart::after_tiering(leader.core.leader_epoch(), self.log.log_start());
+                let deletion = SavedStart::after_tiering(leader.core.leader_epoch(), self.log.log_start());
+                self.saved_start = SavedStart { compacted_at: self.saved_start.compacted_at, ..deletion };
             }
         }
         self.wake_readers(effects);

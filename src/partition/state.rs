@@ -15,7 +15,7 @@ use super::tiering::lead_state::TieringState;
 use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
 use super::{AckSink, PartitionError, TopicSettings};
-use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
 use crate::base::ledger::{Charge, Owner};
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
@@ -100,6 +100,8 @@ pub(super) struct PartitionInner {
     pub(super) has_follower_readers: bool,
     pub(super) maintenance: MaintenanceState,
     pub(super) saved_start: SavedStart,
+    /// The index of the latest applied metadata in which this partition's tiering had ended, or 0.
+    pub(super) untiered_at: MetadataIndex,
     pub(super) tiering: TieringState,
     /// Set when a write fails for lack of disk space. A follower does not reopen its stream until space is freed.
     pub(super) is_disk_full: bool,
@@ -273,6 +275,7 @@ impl Partition {
             has_follower_readers: false,
             maintenance: MaintenanceState::default(),
             saved_start: SavedStart::NONE,
+            untiered_at: MetadataIndex(0),
             tiering: TieringState::default(),
             is_disk_full: false,
             follow_after: Millis(0),
@@ -405,9 +408,11 @@ impl PartitionInner {
         let local_start = self.log.log_start();
         let log_start = self.remote.map_or(local_start, |remote| local_start.min(remote.end()));
 
-        // T6: in the other phases, followers take the saved start from the metadata, or need none.
-        let has_ended = self.saved_start.tiering == TieringPhase::Ended;
-        let saved_start = if has_ended { self.saved_start } else { SavedStart::NONE };
+        // T6: in the other phases, followers take the start from the metadata, or need none.
+        let saved_start = match self.saved_start.tiering {
+            TieringPhase::Ended => self.saved_start,
+            _ => SavedStart { compacted_at: self.saved_start.compacted_at, ..SavedStart::NONE },
+        };
         Watermarks { high_watermark: self.role.high_watermark(), log_start, saved_start }
     }
 

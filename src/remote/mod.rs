@@ -61,7 +61,11 @@
 //!   commits the latest one, even if the remote records are given up, but only up to the first record of a later leader
 //!   epoch. It waits for an operator if a list would raise the start further, because a copy of the cluster may have
 //!   written it (T8). It also waits if no list reaches from that start to its local start, because the objects may yet
-//!   arrive.
+//!   arrive. A broker that starts only after that election warns of its deletions.
+//!
+//!   Before a replica compacts a log whose tiering has ended, it saves a metadata index with the start. The lists from
+//!   before that index can have values whose tombstones are gone. No upload adopts such a list, and the first leader
+//!   after a recovery waits for an operator instead of serving it.
 //!
 //!   The leader also waits for an operator instead of adopting a disputed list (T8), unless the local log has its last
 //!   batch. A cluster without proof of continuity may be a clone, so its lists are disputed even if no conflict was

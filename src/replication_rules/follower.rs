@@ -58,8 +58,8 @@ pub struct DataHeader {
 pub struct Watermarks {
     pub high_watermark: Offset,
     pub log_start: Offset,
-    /// The leader's saved start once tiering has been switched off, and otherwise `NONE` (T6). The log start cannot
-    /// take its place, because a follower whose metadata is behind would take local retention for a deletion.
+    /// The part of the leader's saved start that the metadata does not have (T6). The log start cannot take its place,
+    /// because a follower whose metadata is behind would take local retention for a deletion.
     pub saved_start: SavedStart,
 }
 

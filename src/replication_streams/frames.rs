@@ -2,7 +2,7 @@
 //!
 //! Decoding only checks that a frame is well formed. The state machines in `replication_rules` validate its contents.
 
-use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
+use crate::base::ids::{LeaderEpoch, MetadataIndex, Offset, PartitionIndex, TopicId, Uuid};
 use crate::grpc::replication as proto;
 use crate::grpc::replication::follower_frame::Frame as FollowerMessage;
 use crate::grpc::replication::leader_frame::Frame as LeaderMessage;
@@ -210,12 +210,17 @@ pub(super) fn encode_watermarks(rows: impl Iterator<Item = (StreamHandle, Waterm
 }
 
 pub(super) fn encode_saved_start(start: SavedStart) -> Option<proto::SavedStart> {
-    (start != SavedStart::NONE)
-        .then_some(proto::SavedStart { leader_epoch: start.leader_epoch.0, offset: start.offset.0 })
+    (start != SavedStart::NONE).then_some(proto::SavedStart {
+        leader_epoch: start.leader_epoch.0,
+        offset: start.offset.0,
+        compacted_at: start.compacted_at.0,
+    })
 }
 
 pub(super) fn decode_saved_start(start: Option<proto::SavedStart>) -> SavedStart {
-    start.map_or(SavedStart::NONE, |it| SavedStart::after_tiering(LeaderEpoch(it.leader_epoch), Offset(it.offset)))
+    let Some(start) = start else { return SavedStart::NONE };
+    let deletion = SavedStart::after_tiering(LeaderEpoch(start.leader_epoch), Offset(start.offset));
+    SavedStart { compacted_at: MetadataIndex(start.compacted_at), ..deletion }
 }
 
 fn decode_offset(number: i64) -> Result<Offset, MalformedFrame> {
@@ -228,7 +233,8 @@ mod tests {
 
     #[test]
     fn only_the_rows_that_had_a_saved_start_have_one_after_decoding() {
-        let saved = SavedStart::after_tiering(LeaderEpoch(0), Offset(3));
+        let deletion = SavedStart::after_tiering(LeaderEpoch(0), Offset(3));
+        let saved = SavedStart { compacted_at: MetadataIndex(5), ..deletion };
         for starts in [[SavedStart::NONE; 2], [SavedStart::NONE, saved], [saved, SavedStart::NONE]] {
             let marks = starts.map(|saved_start| Watermarks { saved_start, ..Watermarks::new(Offset(9), Offset(4)) });
             let rows: Vec<(StreamHandle, Watermarks)> = (7..).zip(marks).collect();

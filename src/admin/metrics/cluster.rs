@@ -218,7 +218,7 @@ fn write_controller(image: &Image, controller: &Controller, out: &mut Exposition
     gauge(
         "dohle_partitions_awaiting_recovery",
         "Partitions that have had no leader since the metadata was recovered.",
-        partitions().filter(|partition| partition.state.awaits_recovery).count(),
+        image.awaiting_recovery().count(),
     );
     gauge("kafka_controller_kafkacontroller_globaltopiccount", "Topics in the cluster.", image.topics().count());
     gauge("kafka_controller_kafkacontroller_globalpartitioncount", "Total partitions.", partitions().count());

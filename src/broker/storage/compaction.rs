@@ -157,6 +157,8 @@ async fn begin_pass(
                 return Ok(None);
             };
 
+            partition.note_compaction();
+
             // The log may have grown or been truncated while it was queued. Newer records must not cause a write of the
             // checkpoint, or every pass over a busy log would need one.
             let written = log_dirs.checkpoint_through(disk, &partition, until.min(current.until));

@@ -542,13 +542,16 @@ impl LogDirs {
         self.write_locked(disk, &guard)
     }
 
-    /// Makes sure that a disk's checkpoint has a partition's recovery point, unless it has one of at least `needed`
-    /// already. Blocks on disk I/O.
+    /// Makes sure that a disk's checkpoint has what a compaction pass needs: a recovery point of at least `needed`, and
+    /// the partition's note of the compaction. Blocks on disk I/O.
     ///
     /// A write costs as much for one replica as for all, so it includes all. Later calls for other replicas then need
     /// no write, if their records were flushed before this one.
     pub fn checkpoint_through(&self, disk: DiskIndex, partition: &Partition, needed: Offset) -> Result<(), LogError> {
-        if self.checkpointed_recovery_point(disk, partition).is_some_and(|saved| saved >= needed) {
+        // The catalog is read first. If it is ahead of the file, the next call waits for the write or sees it fail.
+        let noted = partition.saved_start().compacted_at;
+        let has_note = self.catalog().used_by(partition).is_some_and(|(_, it)| it.offsets.start.compacted_at == noted);
+        if has_note && self.checkpointed_recovery_point(disk, partition).is_some_and(|saved| saved >= needed) {
             return self.dirs[disk].check_usable();
         }
         self.checkpoint(disk, self.replicas_on(disk).iter())

@@ -408,7 +408,7 @@ impl PartitionInner {
                     self.request_maintenance(partition, effects);
                 }
             }
-            FollowerEffect::SaveStart(start) => self.saved_start = self.saved_start.max(start),
+            FollowerEffect::SaveStart(start) => self.saved_start = self.saved_start.merge(start),
             FollowerEffect::Fault(fault) => effects.push(PartitionEffect::Fault(Arc::clone(partition), fault)),
         }
     }

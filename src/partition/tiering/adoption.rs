@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use super::agreement::{Agreement, DISK_TIMEOUT, LocalBatches, compare_lists, compare_with_log};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::EpochStart;
-use crate::metadata::remote::{RemoteLog, RemoteSegments, UploadId};
+use crate::metadata::remote::{RemoteLog, RemoteSegments, RemoteStore, UploadId};
 use crate::metadata::saved_start::SavedStart;
 use crate::partition::state::Partition;
 use crate::remote::{
@@ -52,7 +52,35 @@ pub(crate) fn find_missed_deletion(partition: &Partition) -> Option<Offset> {
 
     // A placeholder is dropped in favour of the local log, unless the store has a list.
     let current_start = if remote.is_placeholder() { history.start } else { remote.start };
-    Some(history.known_start(&[])).filter(|start| *start > current_start)
+    let mut start = history.known_start(&[]);
+
+    // Records that an operator has given up stay readable until their removal, but outdated ones must not.
+    if remote.skips_store() && remote.version.is_some_and(|version| history.saved_start.is_compacted_since(version)) {
+        start = start.max(history.start);
+    }
+    (start > current_start).then_some(start)
+}
+
+/// Fails if `log` would serve records from before a compaction, unless an operator has accepted that (T6). Dropping
+/// them needs a decision too, because the compaction may have been the result of restoring a wrong backup.
+pub(crate) fn check_not_outdated(
+    key: PartitionKey,
+    log: RemoteLog,
+    saved_start: SavedStart,
+    store: Option<&RemoteStore>,
+) -> Result<(), RemoteError> {
+    let is_accepted = store.is_some_and(|store| store.accepted_before > 0);
+    match log.version {
+        Some(version) if log.has_records() && saved_start.is_compacted_since(version) && !is_accepted => {
+            let list = object_key(key, version, ObjectKind::List);
+            Err(RemoteError::Undecided(format!(
+                "the topic was compacted after {list} was written, so its records can include values whose tombstones \
+                 are gone; switch the topic's tiering off to give them up, or run `dohle remote claim \
+                 --adopt-uploads` to keep them"
+            )))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Compares a recovered remote log with the store. Fails and locks like [`find_adoptable_list`].
@@ -103,6 +131,9 @@ pub(crate) async fn find_adoptable_list(
     let (objects, takeovers, history) = survey(access, &bucket, partition).await?;
     let key = (partition.topic, partition.index);
     let found = Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, true)).await?;
+
+    // The topic has been in use without that list's records, and they may have lost their tombstones.
+    let found = found.filter(|(list, _)| !history.saved_start.is_compacted_since(list.version));
     let Some((list, _)) = found else { return Ok(None) };
     let saved_start = history.limit_saved_start(&list.epochs);
     Ok(Some((list, saved_start)))
@@ -363,7 +394,7 @@ mod tests {
     use crate::base::clock::WallMillis;
     use crate::base::ids::{MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid};
     use crate::base::object_store::tests::MemoryStore;
-    use crate::metadata::remote::{Checksum, LogRecovery, RemoteRecord, RemoteStore};
+    use crate::metadata::remote::{Checksum, LogRecovery, RemoteRecord};
     use crate::metadata::saved_start::TieringPhase;
     use crate::metadata::{Image, MetadataRecord};
     use crate::record::{Batch, BatchBuilder, BatchHeader};
@@ -597,6 +628,25 @@ mod tests {
     }
 
     #[test]
+    fn visible_records_from_before_a_compaction_need_an_operators_decision() {
+        // The list has the index 7.
+        let segments = Some(RemoteSegments { end: Offset(100), ..RemoteSegments::default() });
+        let store = RemoteStore::created(NodeId(1), "cluster", 1, MetadataIndex(1));
+        for (case, compacted_at, start, accepted_before, must_wait) in [
+            ("the topic was never compacted", 0, 0, 0, false),
+            ("the list is newer", 6, 0, 0, false),
+            ("the list is older", 8, 0, 0, true),
+            ("its records are deleted", 8, 100, 0, false),
+            ("the operator has accepted it", 8, 0, 1, false),
+        ] {
+            let log = RemoteLog { start: Offset(start), version: Some(list().version), segments, ..RemoteLog::UNKNOWN };
+            let saved_start = SavedStart { compacted_at: MetadataIndex(compacted_at), ..SavedStart::NONE };
+            let store = RemoteStore { accepted_before, ..store.clone() };
+            assert_eq!(check_not_outdated(KEY, log, saved_start, Some(&store)).is_err(), must_wait, "{case}");
+        }
+    }
+
+    #[test]
     fn deleted_segments_are_given_up_but_no_local_record_is() {
         let version = list().version;
         let segments = Some(RemoteSegments { end: Offset(100), ..RemoteSegments::default() });
@@ -647,7 +697,7 @@ mod tests {
     #[test]
     fn a_saved_start_deletes_no_record_of_a_later_epoch() {
         let saved_start =
-            SavedStart { leader_epoch: LeaderEpoch(3), offset: Offset(50), tiering: TieringPhase::Active };
+            SavedStart { tiering: TieringPhase::Active, ..SavedStart::after_tiering(LeaderEpoch(3), Offset(50)) };
         let listed = |epoch| {
             let segments = Some(RemoteSegments { last_epoch: LeaderEpoch(epoch), ..RemoteSegments::default() });
             RemoteLog { start: Offset(10), segments, ..RemoteLog::default() }.recovered()

@@ -80,6 +80,13 @@ impl Partition {
         self.lock().saved_start = start;
     }
 
+    /// Notes that the segment lists from before the end of tiering are about to be outdated by a compaction pass (T6).
+    /// The pass may begin once the checkpoint has the saved start.
+    pub(crate) fn note_compaction(&self) {
+        let mut state = self.lock();
+        state.saved_start.compacted_at = state.saved_start.compacted_at.max(state.untiered_at);
+    }
+
     /// Takes the remote log from the metadata. Call this before applying a role from the same image, so that a new
     /// leader knows every upload that its predecessors have committed (T6).
     pub fn update_remote_log(self: &Arc<Self>, image: &Image) {
@@ -90,6 +97,12 @@ impl Partition {
             let mut state = self.lock();
             if let Some(assigned) = assigned {
                 state.saved_start = state.saved_start.follow(&assigned.state, recorded);
+
+                // Until its first election, recovered metadata can lack a later period of tiering.
+                let has_ended = state.saved_start.tiering == TieringPhase::Ended && !assigned.state.awaits_recovery;
+                if has_ended && remote.is_none() && !image.configs().is_tiering_enabled(self.topic) {
+                    state.untiered_at = image.applied();
+                }
             }
             if state.remote == remote {
                 return;

@@ -270,7 +270,10 @@ impl Catalog {
     pub fn starts_without_copy(&self, bootstrap: BootstrapId) -> RecalledStarts {
         let mut starts = RecalledStarts::new();
         for (&(key, origin), &start) in self.recalled_starts.iter() {
-            let has_start = |it: &Entry| it.start_origin.unwrap_or(bootstrap) == origin && it.offsets.start >= start;
+            let has_start = |entry: &Entry| {
+                let saved = entry.offsets.start;
+                entry.start_origin.unwrap_or(bootstrap) == origin && saved.merge(start) == saved
+            };
             if !self.of(key).any(|(_, entry)| has_start(entry)) {
                 starts.insert((key, origin), start);
             }

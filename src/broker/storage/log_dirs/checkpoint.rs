@@ -4,15 +4,18 @@
 //! cluster <identity>
 //! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash> [<broker id>...]
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
-//!     <high watermark> <cleaned to> <start> <its epoch> <local|tiered|was-tiered>[@<origin of the start>]
+//!     <high watermark> <cleaned to> <start> <its epoch> <phase>[@<origin of the start>]
 //!     <aborts in sealed segments> <aborts in the last segment> <origin> <end epoch>/<end offset>/<bytes>
 //!     [start-unknown]
-//! <topic id> <partition> <start> <its epoch> <tiered|was-tiered>@<origin of the start>
+//! <topic id> <partition> <start> <its epoch> <phase>@<origin of the start>
 //! crc <checksum>
 //! ```
 //!
 //! Each copy of a log has one line. Its origin and its end are `-` while the log is open. The file is replaced as a
 //! whole, so the offsets and states in it always belong together.
+//!
+//! The phase is `local`, `tiered` or `was-tiered`. If the log was compacted after tiering had ended, a colon and a
+//! metadata index follow.
 //!
 //! The short lines keep the starts that the metadata may have lost, if no copy has them any more.
 
@@ -21,7 +24,9 @@ use std::fmt::Write;
 use std::path::Path;
 
 use super::catalog::{DiskIndex, Entry, Place, RecalledStarts, SavedOffsets};
-use crate::base::ids::{BootstrapId, BrokerEpoch, LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionIndex};
+use crate::base::ids::{
+    BootstrapId, BrokerEpoch, LeaderEpoch, LogEnd, LogState, MetadataIndex, NodeId, Offset, PartitionIndex,
+};
 use crate::broker::storage::copies::PartitionKey;
 use crate::log::{EndEstimate, LastShutdown, LogError, Manifest, TxnIndexCount};
 use crate::metadata::saved_start::{SavedStart, TieringPhase};
@@ -109,6 +114,9 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
 
 fn encode_start(text: &mut String, start: SavedStart, origin: Option<BootstrapId>) -> std::fmt::Result {
     write!(text, " {} {} {}", start.offset, start.leader_epoch, start.tiering.name())?;
+    if start.compacted_at != MetadataIndex(0) {
+        write!(text, ":{}", start.compacted_at.0)?;
+    }
     origin.map_or(Ok(()), |origin| write!(text, "@{origin}"))
 }
 
@@ -151,8 +159,14 @@ fn parse_start(offset: Offset, leader_epoch: &str, tiering: &str) -> Option<(Sav
         Some((tiering, origin)) => (tiering, Some(origin.parse().ok()?)),
         None => (tiering, None),
     };
-    let leader_epoch = LeaderEpoch(leader_epoch.parse().ok()?);
-    Some((SavedStart { leader_epoch, offset, tiering: TieringPhase::named(tiering)? }, origin))
+    let (phase, compacted_at) = tiering.split_once(':').unwrap_or((tiering, "0"));
+    let start = SavedStart {
+        leader_epoch: LeaderEpoch(leader_epoch.parse().ok()?),
+        offset,
+        tiering: TieringPhase::named(phase)?,
+        compacted_at: MetadataIndex(compacted_at.parse().ok()?),
+    };
+    Some((start, origin))
 }
 
 fn parse_run<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<RunStamp> {
@@ -210,7 +224,8 @@ mod tests {
         let manifest = Manifest::unknown(TopicId(Uuid([7; 16])), PartitionIndex(3));
         let open = Entry::new(manifest, "crc".into(), 0, Place::Top);
         let offsets = SavedOffsets { recovery_point: Offset(8), high_watermark: Offset(7), ..SavedOffsets::default() };
-        let start = SavedStart { leader_epoch: LeaderEpoch(2), offset: Offset(3), tiering: TieringPhase::Ended };
+        let deletion = SavedStart::after_tiering(LeaderEpoch(2), Offset(3));
+        let start = SavedStart { compacted_at: MetadataIndex(5), ..deletion };
         let kept = Entry {
             offsets: SavedOffsets { start, ..offsets },
             is_start_unknown: true,

@@ -19,7 +19,7 @@ use super::LogDirs;
 use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place};
 use super::checkpoint::RunStamp;
 use crate::base::disk::{Disk, OpenMode};
-use crate::base::ids::{BrokerEpoch, LogState, MetadataIndex, NodeId, TopicId};
+use crate::base::ids::{BrokerEpoch, LogState, MetadataIndex, NodeId, Offset, TopicId};
 use crate::base::limits::MAX_LOGGED_PARTITIONS;
 use crate::base::mutants::Mutant;
 use crate::broker::storage::copies::Assignment;
@@ -130,6 +130,11 @@ impl LogDirs {
             self.note_absent_copies(&mut catalog, image, is_node_outdated);
         }
 
+        // Only the first run since a recovery has no position in the metadata.
+        if self.metadata_position().is_none() {
+            self.report_late_starts(image);
+        }
+
         // Make them durable, and mark the logs as open before anything is written to them. Otherwise, a crash in this
         // run would look like the clean stop of the last one.
         self.update_stamp(|stamp| stamp.epoch = me.epoch);
@@ -147,6 +152,29 @@ impl LogDirs {
         // These two files are the evidence of a lost disk and of a reboot, so they are replaced only now.
         self.save_directory_ids();
         self.write_session();
+    }
+
+    /// Warns of the deletions that only this broker may know, if a recovery has gone on without it (T6).
+    ///
+    /// They are not repeated automatically. The election may have given those offsets to new records, and a disk that
+    /// has missed the recovery may be from a copy of the cluster.
+    fn report_late_starts(&self, image: &Image) {
+        let recalled = self.catalog().recalled_starts();
+        for (&((id, index), _), start) in recalled.iter().filter(|((_, origin), _)| *origin == self.bootstrap) {
+            if let Some(topic) = find_topic(image, id)
+                && topic.partition(index).is_some_and(|partition| !partition.state.awaits_recovery)
+                && start.offset > image.remote().log(id, index).map_or(Offset(0), |log| log.known_start())
+            {
+                warn!(
+                    event = "remote.deletion_missed",
+                    topic = %topic.name,
+                    partition = %index,
+                    before_offset = %start.offset,
+                    "records that this broker had deleted may be readable again, because the metadata was recovered \
+                     without it; check the partition's start, and repeat the deletion with `dohle topic trim`"
+                );
+            }
+        }
     }
 
     fn assess_copies(&self, catalog: &mut Catalog, image: &Image, is_node_outdated: bool) {

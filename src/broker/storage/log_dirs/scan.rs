@@ -167,7 +167,7 @@ fn recall_starts(disks: &[DiskContents], bootstrap: BootstrapId) -> RecalledStar
         let others = contents.starts_without_copy.iter().map(|(key, start)| (*key, *start));
         for (key, start) in of_copies.chain(others).filter(|(_, start)| *start != SavedStart::NONE) {
             let latest = starts.entry(key).or_insert(start);
-            *latest = start.max(*latest);
+            *latest = start.merge(*latest);
         }
     }
     starts

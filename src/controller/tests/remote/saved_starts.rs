@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{CONFIRM, DISABLE, FIRST, Site, segments};
-use crate::base::ids::{LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, LogState, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
 use crate::controller::tests::world::World;
 use crate::controller::{AdoptStrays, Command, CreatePartitions, NewPartitions, RejectionCode, RemoteAction};
 use crate::metadata::nodes::{LogReport, StrayTopic};
@@ -14,7 +14,8 @@ use crate::metadata::saved_start::{SavedStart, SavedStarts, TieringPhase};
 const END: LogEnd = LogEnd { epoch: LeaderEpoch(0), offset: Offset(60) };
 
 fn tiered(leader_epoch: i32, offset: i64) -> SavedStart {
-    SavedStart { leader_epoch: LeaderEpoch(leader_epoch), offset: Offset(offset), tiering: TieringPhase::Active }
+    let deletion = SavedStart::after_tiering(LeaderEpoch(leader_epoch), Offset(offset));
+    SavedStart { tiering: TieringPhase::Active, ..deletion }
 }
 
 fn placeholder(saved_start: SavedStart) -> RemoteLog {
@@ -47,12 +48,14 @@ fn report(site: &mut Site, node: i32, starts: &[(TopicId, SavedStart)]) {
 
 #[test]
 fn the_latest_saved_start_counts_whichever_replica_has_it() {
+    let compacted = |start| SavedStart { compacted_at: MetadataIndex(9), ..start };
     for (first, second, expected) in [
         (tiered(0, 10), tiered(0, 30), tiered(0, 30)),
         (tiered(0, 30), SavedStart::NONE, tiered(0, 30)),
         // The offsets from 20 to 30 were assigned again while the first replica was away.
         (tiered(0, 30), tiered(4, 20), tiered(4, 20)),
         (tiered(4, 20), tiered(0, 30), tiered(4, 20)),
+        (compacted(tiered(0, 30)), tiered(4, 20), compacted(tiered(4, 20))),
     ] {
         let mut site = Site::new();
         let orders = site.create_uploaded("orders");

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::replicas::{move_to, start_three_nodes};
 use super::store::Store;
-use super::topic::{JOBS, LATEST_TIERED, SEGMENT_SETTINGS, Topic};
+use super::topic::{EARLIEST, JOBS, LATEST_TIERED, SEGMENT_SETTINGS, Topic};
 use super::{SETTINGS, claim, wait_for_adoption_request, wait_for_status};
 use crate::accidents::{CLUSTER_ID, delete_metadata};
 use crate::clients::create_topic;
@@ -246,6 +246,124 @@ fn a_deletion_survives_on_a_broker_that_has_neither_the_log_nor_a_replica_in_the
     wait_until_active(&cluster, 3);
     force_election(&cluster, &topic);
     topic.wait_for_start(5);
+}
+
+#[test]
+fn a_broker_that_a_recovery_has_not_waited_for_reports_its_deletion() {
+    let store = Store::new();
+    let mut cluster = start_three_nodes(&store, &[2, 3]);
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(3);
+    topic.wait_until_tiered();
+    trim_and_restore(&mut cluster);
+
+    cluster.restart(2);
+    wait_until_active(&cluster, 2);
+    force_election(&cluster, &topic);
+    topic.wait_for_start(0);
+
+    cluster.launch(3);
+    let event = cluster.wait_for_event(3, "remote.deletion_missed");
+    assert!(event["topic"] == JOBS && event["partition"] == "0" && event["before_offset"] == "5", "{event}");
+}
+
+/// Lets compaction remove the first local batch of a topic whose tiering has ended.
+fn compact(cluster: &Cluster, topic: &mut Topic) {
+    let start = topic.tail();
+    topic.wait_for_start(start);
+    topic.append(1);
+
+    // The records have no keys, so compaction removes them as it would remove an old tombstone.
+    wait_for_output(cluster, 1, &format!("topic alter {JOBS} --config cleanup.policy=compact --yes"), 0, "");
+    let is_removed = |fetched: &Result<Vec<i64>, _>| fetched.as_ref().is_ok_and(|offsets| !offsets.contains(&start));
+    poll_until("compaction removes a record", || topic.try_fetch(start), is_removed).unwrap();
+    wait_for_output(cluster, 1, &format!("topic alter {JOBS} --config cleanup.policy=delete --yes"), 0, "");
+}
+
+/// Switches tiering off while the keeper cannot delete the objects, and compacts the topic.
+fn compact_after_tiering(cluster: &Cluster, store: &Store, topic: &mut Topic) {
+    store.take_away();
+    wait_for_output(cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
+    compact(cluster, topic);
+}
+
+const WAS_COMPACTED: &str = "the topic was compacted after";
+
+#[test]
+fn an_operator_decides_whether_remote_records_from_before_a_compaction_return() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    let before_tiering = back_up_plain_topic(&cluster);
+    let mut topic = tier(&cluster, 3);
+    let after_uploads = back_up(&cluster, "later-backup");
+    let start = topic.tail();
+    compact_after_tiering(&cluster, &store, &mut topic);
+    cluster.kill(1);
+    store.bring_back();
+
+    for backup in [before_tiering, after_uploads.clone()] {
+        restore_and_restart(&mut cluster, &backup);
+        wait_for_adoption_request(&cluster, WAS_COMPACTED);
+        assert!(topic.try_fetch(0).is_err());
+        cluster.stop(1);
+    }
+
+    cluster.restart(1);
+    claim(&cluster, "remote claim --adopt-uploads --yes");
+    topic.assert_readable(0..start);
+
+    // The next recovery needs a new decision. The records that it gives up are not readable even for a moment.
+    cluster.stop(1);
+    restore_and_restart(&mut cluster, &after_uploads);
+    wait_for_adoption_request(&cluster, WAS_COMPACTED);
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
+    assert!(topic.look_up(EARLIEST) >= start);
+    topic.assert_readable(topic.tail()..topic.end());
+}
+
+#[test]
+fn a_replica_that_is_added_later_learns_of_a_compaction_after_tiering() {
+    let store = Store::new();
+    let mut cluster = start_three_nodes(&store, &[2]);
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(3);
+    topic.wait_until_tiered();
+    let backup = back_up(&cluster, "backup");
+    compact_after_tiering(&cluster, &store, &mut topic);
+
+    move_to(&cluster, [1, 2, 3]);
+    cluster.stop(1);
+    (2..=3).for_each(|node| cluster.kill(node));
+    fs::remove_file(cluster.partition_dir(2, "jobs-0").with_file_name("checkpoint")).unwrap();
+
+    store.bring_back();
+    restore_quorum(&mut cluster, &backup);
+    (2..=3).for_each(|node| cluster.restart(node));
+    wait_for_adoption_request(&cluster, WAS_COMPACTED);
+}
+
+#[test]
+fn an_adopted_topic_that_was_compacted_does_not_get_its_old_remote_records_back() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    wait_for_status(&cluster, "the cluster has a directory", |status| status["ownership"] == "sole");
+    let backup = back_up(&cluster, "backup");
+    let mut topic = Topic::create_tiered(&cluster, 3);
+    let start = topic.tail();
+    cluster.stop(1);
+
+    restore_and_restart(&mut cluster, &backup);
+    let id = wait_for_stray(&cluster);
+    let settings: String = SEGMENT_SETTINGS.iter().map(|(key, value)| format!(" --config {key}={value}")).collect();
+    let adopt = format!("stray adopt {id} --partitions 1 --config remote.storage.enable=false{settings}");
+    claim(&cluster, "remote claim --yes");
+    wait_for_output(&cluster, 1, &adopt, 0, "");
+    compact(&cluster, &mut topic);
+
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} --config remote.storage.enable=true"), 0, "");
+    topic.append(1);
+    topic.wait_until_tiered();
+    assert_eq!(topic.look_up(EARLIEST), start);
 }
 
 #[test]
