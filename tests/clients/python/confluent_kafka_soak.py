@@ -20,7 +20,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2] / "bench"))
 from harness import exit_on_signals
 from soak import levelling
-from soak.churn import Churn, create_topic, fill_deleted_topic_lists
+from soak.churn import Churn, create_topic, fill_deleted_topic_lists, fill_group_histories
 from soak.clusters import NODES, RESTARTED_NODE, SOURCE_SETTINGS, SoakCluster
 from soak.records import PARTITIONS, TOPICS, Records
 from soak.run import Run
@@ -38,6 +38,8 @@ MIN_RUN_SECONDS = 75
 def set_up(run):
     # This takes minutes, and matters only if levelling is checked.
     if run.seconds >= levelling.MIN_SECONDS:
+        print("Filling the nodes' histories of group events")
+        fill_group_histories(run)
         print("Filling the metadata's lists of deleted topics")
         fill_deleted_topic_lists(run.source)
 

@@ -19,6 +19,7 @@ from . import wire
 from .clusters import NODES, REGISTRY_USER, TIMEOUT_SECONDS, open_url
 from .records import TIERING, check_value, open_producer, open_reader, send, value_of
 from .run import without_errors
+from .samples import sum_metric
 
 TOPIC = "plain"
 PASSWORD = "password"
@@ -37,6 +38,10 @@ LARGE_VALUE = ",".join(f"{partition}:1" for partition in range(1_000_000, 1_003_
 # Until both lists are full, every snapshot is larger than the last, and so is the memory that holds its copies.
 REMEMBERED_TOPICS = 100_000
 TOPICS_PER_REQUEST = 1000
+
+# A node keeps 16 MiB of group events, even of groups that are gone, and counts at least 1 KiB for each.
+REMEMBERED_GROUP_EVENTS = 16 * 1024
+GROUPS_PER_CHECK = 300
 
 # A restart can remove a member from its group, or move its partitions.
 MEMBERSHIP_ERRORS = {
@@ -99,6 +104,28 @@ def fill_deleted_topic_lists(cluster):
         for deletion in admin.delete_topics(names, **timeouts).values():
             deletion.result()
         cluster.check_health()
+
+
+def fill_group_histories(run):
+    """Joins and leaves groups until every node forgets old events. The churn would need an hour for that."""
+    cluster = run.source
+
+    def count_events(node):
+        return sum_metric(cluster.get(node, "/metrics"), "dohle_group_events_total")
+
+    def join_and_leave(name):
+        wire.join_consumer_group(cluster, name, name, TOPIC)
+        wire.leave_consumer_group(cluster, name, name)
+
+    # Each group causes several events, so this many suffice even if the coordinators are spread unevenly.
+    for first in range(0, NODES * REMEMBERED_GROUP_EVENTS, GROUPS_PER_CHECK):
+        for number in range(first, first + GROUPS_PER_CHECK):
+            name = f"filler-{number:07}"
+            run.retry(f"{name} has had a member", lambda: join_and_leave(name))
+        cluster.check_health()
+        if min(map(count_events, range(NODES))) >= REMEMBERED_GROUP_EVENTS:
+            return
+    raise AssertionError("a node has too few group events, because it coordinates too few groups")
 
 
 class Churn:

@@ -88,6 +88,10 @@ def join_consumer_group(cluster, group, member, topic):
     send_heartbeat(cluster, group, 68, 1, member, 0, fields)
 
 
+def leave_consumer_group(cluster, group, member):
+    send_heartbeat(cluster, group, 68, 1, member, -1, NULL * 2 + encode("i", -1) + NULL * 4)
+
+
 def join_share_group(cluster, group, member, topic):
     send_heartbeat(cluster, group, 76, 1, member, 0, NULL + array(text(topic)))
 
