@@ -29,7 +29,8 @@ const CLAIM_WARNING: &str = "a claim confirms that no other copy of this cluster
     stopped. If this cluster is a clone, its original can lose its remote records";
 
 const ADOPTION_WARNING: &str = "every leader that is waiting after a recovery goes on, and gives up the records that \
-    its reason in `dohle status` names";
+    its reason in `dohle status` names. In a topic that was compacted after its tiering ended, deleted keys can \
+    get their old values back";
 
 const FOREIGN_HINT: &str = "hint: nothing is uploaded, because another copy of this cluster may own the directory. If \
     you still need that copy, stop this cluster. Otherwise, run `dohle remote claim`\n";

@@ -112,9 +112,11 @@ impl RemoteLog {
         self.recovery.map_or(self.start, |recovery| recovery.recovered_start)
     }
 
-    /// Returns the start, including a reported one that the leader has yet to apply.
-    pub(crate) fn known_start(&self) -> Offset {
-        self.recovery.map_or(self.start, |recovery| self.start.max(recovery.saved_start.offset))
+    /// Returns whether `saved` may remove records that neither this log nor the reports for its leader have removed.
+    pub(crate) fn lacks_deletion(&self, saved: SavedStart) -> bool {
+        let reported = self.recovery.unwrap_or_default().saved_start;
+        let lacks_compaction = self.has_records() && saved.compacted_at > reported.compacted_at;
+        lacks_compaction || saved.offset > self.start.max(reported.offset)
     }
 
     /// Returns this log as it is after a recovery. An earlier order to skip the store may be out of date.

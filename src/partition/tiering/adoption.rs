@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::agreement::{Agreement, DISK_TIMEOUT, LocalBatches, compare_lists, compare_with_log};
 use crate::base::ids::{LeaderEpoch, Offset};
@@ -56,7 +57,7 @@ pub(crate) fn find_missed_deletion(partition: &Partition) -> Option<Offset> {
 
     // Records that an operator has given up stay readable until their removal, but outdated ones must not.
     if remote.skips_store() && remote.version.is_some_and(|version| history.saved_start.is_compacted_since(version)) {
-        start = start.max(history.start);
+        start = start.max(history.local_start_as_leader(remote));
     }
     (start > current_start).then_some(start)
 }
@@ -69,18 +70,23 @@ pub(crate) fn check_not_outdated(
     saved_start: SavedStart,
     store: Option<&RemoteStore>,
 ) -> Result<(), RemoteError> {
-    let is_accepted = store.is_some_and(|store| store.accepted_before > 0);
-    match log.version {
-        Some(version) if log.has_records() && saved_start.is_compacted_since(version) && !is_accepted => {
-            let list = object_key(key, version, ObjectKind::List);
-            Err(RemoteError::Undecided(format!(
-                "the topic was compacted after {list} was written, so its records can include values whose tombstones \
-                 are gone; switch the topic's tiering off to give them up, or run `dohle remote claim \
-                 --adopt-uploads` to keep them"
-            )))
-        }
-        _ => Ok(()),
+    let outdated = log.version.filter(|version| log.has_records() && saved_start.is_compacted_since(*version));
+    let Some(version) = outdated else { return Ok(()) };
+    let list = object_key(key, version, ObjectKind::List);
+
+    // An acceptance applies to all partitions, so the operator may have meant another one.
+    if store.is_some_and(|store| store.accepted_before > 0) {
+        warn!(
+            event = "remote.outdated_list_accepted",
+            list, "accepted remote records from before a compaction, so deleted keys can have their old values again"
+        );
+        return Ok(());
     }
+    Err(RemoteError::Undecided(format!(
+        "the topic was compacted after {list} was written, so its records can include values whose tombstones are \
+         gone; run `dohle remote claim --adopt-uploads` to keep them, or first move this partition's .list objects \
+         out of the store to give them up"
+    )))
 }
 
 /// Compares a recovered remote log with the store. Fails and locks like [`find_adoptable_list`].

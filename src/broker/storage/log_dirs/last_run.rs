@@ -19,7 +19,7 @@ use super::LogDirs;
 use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place};
 use super::checkpoint::RunStamp;
 use crate::base::disk::{Disk, OpenMode};
-use crate::base::ids::{BrokerEpoch, LogState, MetadataIndex, NodeId, Offset, TopicId};
+use crate::base::ids::{BrokerEpoch, LogState, MetadataIndex, NodeId, TopicId};
 use crate::base::limits::MAX_LOGGED_PARTITIONS;
 use crate::base::mutants::Mutant;
 use crate::broker::storage::copies::Assignment;
@@ -163,13 +163,14 @@ impl LogDirs {
         for (&((id, index), _), start) in recalled.iter().filter(|((_, origin), _)| *origin == self.bootstrap) {
             if let Some(topic) = find_topic(image, id)
                 && topic.partition(index).is_some_and(|partition| !partition.state.awaits_recovery)
-                && start.offset > image.remote().log(id, index).map_or(Offset(0), |log| log.known_start())
+                && image.remote().log(id, index).unwrap_or_default().lacks_deletion(*start)
             {
                 warn!(
                     event = "remote.deletion_missed",
                     topic = %topic.name,
                     partition = %index,
                     before_offset = %start.offset,
+                    was_compacted = start.compacted_at != MetadataIndex(0),
                     "records that this broker had deleted may be readable again, because the metadata was recovered \
                      without it; check the partition's start, and repeat the deletion with `dohle topic trim`"
                 );

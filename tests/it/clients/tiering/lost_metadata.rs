@@ -289,8 +289,8 @@ fn compact_after_tiering(cluster: &Cluster, store: &Store, topic: &mut Topic) {
 
 const WAS_COMPACTED: &str = "the topic was compacted after";
 
-#[test]
-fn an_operator_decides_whether_remote_records_from_before_a_compaction_return() {
+/// Restores two backups from before a compaction, and checks that the leader waits. Also returns the local start.
+fn restore_after_compaction() -> (Store, Cluster, Topic, i64) {
     let store = Store::new();
     let mut cluster = store.start_node(&[]);
     let before_tiering = back_up_plain_topic(&cluster);
@@ -301,23 +301,38 @@ fn an_operator_decides_whether_remote_records_from_before_a_compaction_return() 
     cluster.kill(1);
     store.bring_back();
 
-    for backup in [before_tiering, after_uploads.clone()] {
+    for backup in [before_tiering, after_uploads] {
         restore_and_restart(&mut cluster, &backup);
         wait_for_adoption_request(&cluster, WAS_COMPACTED);
         assert!(topic.try_fetch(0).is_err());
         cluster.stop(1);
     }
-
     cluster.restart(1);
-    claim(&cluster, "remote claim --adopt-uploads --yes");
-    topic.assert_readable(0..start);
+    (store, cluster, topic, start)
+}
 
-    // The next recovery needs a new decision. The records that it gives up are not readable even for a moment.
-    cluster.stop(1);
-    restore_and_restart(&mut cluster, &after_uploads);
-    wait_for_adoption_request(&cluster, WAS_COMPACTED);
+#[test]
+fn an_operator_can_accept_remote_records_from_before_a_compaction() {
+    let (_store, mut cluster, topic, start) = restore_after_compaction();
+    claim(&cluster, "remote claim --adopt-uploads --yes");
+    cluster.wait_for_event(1, "remote.outdated_list_accepted");
+    topic.assert_readable(0..start);
+}
+
+#[test]
+fn an_operator_can_give_up_one_partitions_remote_records_from_before_a_compaction() {
+    let (store, cluster, topic, start) = restore_after_compaction();
+    store.list_with("list").iter().for_each(|list| fs::remove_file(list).unwrap());
+    claim(&cluster, "remote claim --adopt-uploads --yes");
+    assert_eq!(topic.look_up(EARLIEST), start);
+    topic.assert_readable(topic.tail()..topic.end());
+}
+
+#[test]
+fn switching_tiering_off_never_shows_remote_records_from_before_a_compaction() {
+    let (_store, cluster, topic, start) = restore_after_compaction();
     wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
-    assert!(topic.look_up(EARLIEST) >= start);
+    assert_eq!(topic.look_up(EARLIEST), start);
     topic.assert_readable(topic.tail()..topic.end());
 }
 
