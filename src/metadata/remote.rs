@@ -115,7 +115,8 @@ impl RemoteLog {
     /// Returns whether `saved` may remove records that neither this log nor the reports for its leader have removed.
     pub(crate) fn lacks_deletion(&self, saved: SavedStart) -> bool {
         let reported = self.recovery.unwrap_or_default().saved_start;
-        let lacks_compaction = self.has_records() && saved.compacted_at > reported.compacted_at;
+        let may_have_records = self.has_records() || self.is_recovered();
+        let lacks_compaction = may_have_records && saved.compacted_at > reported.compacted_at;
         lacks_compaction || saved.offset > self.start.max(reported.offset)
     }
 
