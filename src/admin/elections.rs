@@ -1,12 +1,14 @@
 //! Runs the leader elections that an operator requests, and reports what an unclean one may lose.
 
+use std::collections::BTreeSet;
+
 use tonic::{Request, Response, Status};
 
 use super::election_wait::Located;
 use super::handle::NodeHandle;
 use super::topics::{find_topic, origin, unexpected_reply};
 use crate::base::ids::{LogEnd, LogState, NodeId, PartitionIndex};
-use crate::controller::{Command, ElectLeaders, ElectionKind, PartitionOutcome, RejectionCode, Reply};
+use crate::controller::{Command, ElectLeaders, ElectionKind, PartitionOutcome, RejectionCode, Reply, awaited_brokers};
 use crate::grpc::admin::{ElectReply, ElectRequest, Election};
 use crate::grpc::limits::MAX_ELECTIONS_PER_REQUEST;
 use crate::metadata::Image;
@@ -77,9 +79,10 @@ fn describe_risk(image: &Image, (topic, index, partition): Located<'_>) -> Strin
     let best = replicas().filter_map(|node| usable_report(node)?.end).max();
     let mut risk = describe_loss(best, image.remote().live_log(topic.id, index));
 
-    let mut absent: Vec<NodeId> = replicas().filter(|node| usable_report(*node).is_none()).collect();
+    let mut absent: BTreeSet<NodeId> = replicas().filter(|node| usable_report(*node).is_none()).collect();
     if partition.state.awaits_recovery {
-        absent.extend(image.nodes().forgotten_brokers());
+        // The recovered assignment may be out of date, so any broker that has not reported can have a replica.
+        absent.extend(awaited_brokers(image));
     }
     let absent: Vec<String> = absent.iter().map(NodeId::to_string).collect();
     if !absent.is_empty() {

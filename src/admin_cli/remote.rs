@@ -28,9 +28,9 @@ const CLAIM_TIMEOUT: Duration = Duration::from_secs(600);
 const CLAIM_WARNING: &str = "a claim confirms that no other copy of this cluster is needed, whether it runs or is \
     stopped. If this cluster is a clone, its original can lose its remote records";
 
-const ADOPTION_WARNING: &str = "every leader that is waiting after a recovery goes on, and gives up the records that \
-    its reason in `dohle status` names. In a topic that was compacted after its tiering ended, deleted keys can \
-    get their old values back";
+const ADOPTION_WARNING: &str = "every leader that is waiting after a recovery goes on with what the store has now. \
+    That gives up missing records, and applies the deletions that `dohle status` names. If the store still has \
+    records from before a compaction, deleted keys can get their old values back";
 
 const FOREIGN_HINT: &str = "hint: nothing is uploaded, because another copy of this cluster may own the directory. If \
     you still need that copy, stop this cluster. Otherwise, run `dohle remote claim`\n";

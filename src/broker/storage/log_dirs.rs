@@ -549,8 +549,8 @@ impl LogDirs {
     /// no write, if their records were flushed before this one.
     pub fn checkpoint_through(&self, disk: DiskIndex, partition: &Partition, needed: Offset) -> Result<(), LogError> {
         // The catalog is read first. If it is ahead of the file, the next call waits for the write or sees it fail.
-        let noted = partition.saved_start().compacted_at;
-        let has_note = self.catalog().used_by(partition).is_some_and(|(_, it)| it.offsets.start.compacted_at == noted);
+        let index = partition.saved_start().compacted_at;
+        let has_note = self.catalog().used_by(partition).is_some_and(|(_, it)| it.offsets.start.compacted_at == index);
         if has_note && self.checkpointed_recovery_point(disk, partition).is_some_and(|saved| saved >= needed) {
             return self.dirs[disk].check_usable();
         }

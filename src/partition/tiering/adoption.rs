@@ -84,8 +84,8 @@ pub(crate) fn check_not_outdated(
     }
     Err(RemoteError::Undecided(format!(
         "the topic was compacted after {list} was written, so its records can include values whose tombstones are \
-         gone; run `dohle remote claim --adopt-uploads` to keep them, or first move the topic's .list objects from \
-         before the compaction out of the store to give them up"
+         gone; to give them up, move the topic's .list objects from before the compaction out of the store; then, or \
+         to keep them, run `dohle remote claim --adopt-uploads`"
     )))
 }
 

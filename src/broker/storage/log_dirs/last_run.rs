@@ -171,8 +171,8 @@ impl LogDirs {
                     partition = %index,
                     before_offset = %start.offset,
                     was_compacted = start.compacted_at != MetadataIndex(0),
-                    "records that this broker had deleted may be readable again, because the metadata was recovered \
-                     without it; check the partition's start, and repeat the deletion with `dohle topic trim`"
+                    "records that this broker had deleted or compacted may be readable again, because the metadata \
+                     was recovered without it; see docs/recovery-background.md for how to repeat the deletion"
                 );
             }
         }
