@@ -21,8 +21,8 @@ use crate::controller::{Command, RemoteAction, RemoteCommand, RemoteLogChange};
 use crate::metadata::remote::RemoteLog;
 use crate::metadata::saved_start::SavedStart;
 use crate::partition::{
-    Partition, PartitionError, RecoveredList, RestartStep, RestartWork, StartState, check_not_outdated,
-    find_missed_deletion, find_recovered_list,
+    Partition, PartitionError, RecoveredList, RestartStep, RestartWork, StartState, find_missed_deletion,
+    find_recovered_list,
 };
 use crate::remote::{RemoteAccess, RemoteError};
 
@@ -230,47 +230,28 @@ impl Restart {
         remote: RemoteLog,
         leader_epoch: LeaderEpoch,
     ) -> Result<Option<RemoteAction>, StepError> {
-        let Some(found) = self.search(remote).await? else { return Ok(None) };
-        let action = match found {
-            // This leader's records would follow ones of a later epoch.
-            RecoveredList::Newer(list, ..) if list.leader_epoch >= leader_epoch => {
-                return Err(StepError::LaterEpoch(list.leader_epoch));
+        let Some(found) = self.search(remote, leader_epoch).await? else { return Ok(None) };
+        let previous = remote.version;
+        Ok(match found {
+            RecoveredList::Newer { version, segments, start } => {
+                Some(RemoteAction::Commit { previous, version, start, segments: Some(segments) })
             }
-            RecoveredList::Newer(list, segments, start) => {
-                let version = list.version;
-                let uploaded =
-                    RemoteLog { start, version: Some(version), segments: Some(segments), ..Default::default() };
-                if self.on_worker(move |_, partition| partition.is_compacted_copy_of(uploaded)).await {
-                    RemoteAction::Confirm { has_ignored_list: true }
-                } else {
-                    self.check_not_outdated(uploaded).await?;
-                    RemoteAction::Commit { previous: remote.version, version, start, segments: Some(segments) }
-                }
+            RecoveredList::Deleted { start } => {
+                previous.map(|version| RemoteAction::Commit { previous, version, start, segments: None })
             }
-            RecoveredList::Deleted { start } => match remote.version {
-                Some(version) => RemoteAction::Commit { previous: Some(version), version, start, segments: None },
-                None => return Ok(None),
-            },
-            RecoveredList::Unchanged => {
-                self.check_not_outdated(remote).await?;
-                RemoteAction::Confirm { has_ignored_list: false }
-            }
-        };
-        Ok(Some(action))
-    }
-
-    async fn check_not_outdated(&self, log: RemoteLog) -> Result<(), RemoteError> {
-        let saved_start = self.on_worker(|_, partition| partition.saved_start()).await;
-        let key = (self.partition.topic, self.partition.index);
-        check_not_outdated(key, log, saved_start, self.broker.image().remote().store())
+            RecoveredList::Unchanged => Some(RemoteAction::Confirm { has_ignored_list: false }),
+            RecoveredList::Ignored => Some(RemoteAction::Confirm { has_ignored_list: true }),
+            RecoveredList::LaterEpoch(epoch) => return Err(StepError::LaterEpoch(epoch)),
+        })
     }
 
     /// Compares `remote` with the store. Returns `None` if the metadata has replaced it in the meantime, because a turn
     /// can take hours to come while many replicas wait for a store that does not respond.
-    async fn search(&self, remote: RemoteLog) -> Result<Option<RecoveredList>, StepError> {
+    async fn search(&self, remote: RemoteLog, leader_epoch: LeaderEpoch) -> Result<Option<RecoveredList>, StepError> {
         let access = self.access()?;
         let partition = Arc::clone(&self.partition);
-        let mut search = Box::pin(self.read_store(async move { find_recovered_list(&access, &partition).await }));
+        let find = async move { find_recovered_list(&access, &partition, leader_epoch).await };
+        let mut search = Box::pin(self.read_store(find));
         loop {
             if let Ok(found) = timeout(SEARCH_CHECK_INTERVAL, &mut search).await {
                 return found.map(Some);

@@ -116,8 +116,8 @@ impl RemoteLog {
     pub(crate) fn lacks_deletion(&self, saved: SavedStart) -> bool {
         let reported = self.recovery.unwrap_or_default().saved_start;
         let may_have_records = self.has_records() || self.is_recovered();
-        let lacks_compaction = may_have_records && saved.compacted_at > reported.compacted_at;
-        lacks_compaction || saved.offset > self.start.max(reported.offset)
+        let may_be_outdated = may_have_records && saved.outdated_before > reported.outdated_before;
+        may_be_outdated || saved.offset > self.start.max(reported.offset)
     }
 
     /// Returns this log as it is after a recovery. An earlier order to skip the store may be out of date.

@@ -170,7 +170,7 @@ fn encode_saved_start(start: SavedStart) -> Option<proto::SavedStart> {
         leader_epoch: start.leader_epoch.0,
         offset: start.offset.0,
         is_tiered: start.is_tiered(),
-        compacted_at: start.compacted_at.0,
+        outdated_before: start.outdated_before.0,
     })
 }
 
@@ -180,7 +180,7 @@ fn decode_saved_start(it: Option<proto::SavedStart>) -> SavedStart {
         leader_epoch: LeaderEpoch(it.leader_epoch),
         offset: Offset(it.offset),
         tiering: if it.is_tiered { TieringPhase::Active } else { TieringPhase::Ended },
-        compacted_at: MetadataIndex(it.compacted_at),
+        outdated_before: MetadataIndex(it.outdated_before),
     }
 }
 

@@ -21,8 +21,9 @@ pub struct SavedStart {
     pub leader_epoch: LeaderEpoch,
     pub offset: Offset,
     pub tiering: TieringPhase,
-    /// The index of metadata in which tiering had ended, if a replica has compacted its log since. Otherwise it is 0.
-    pub compacted_at: MetadataIndex,
+    /// The segment lists from before this index can have records that were removed without moving the start. Either the
+    /// log was compacted after tiering had ended, or another cluster has used it. Otherwise the index is 0.
+    pub outdated_before: MetadataIndex,
 }
 
 /// A partition's use of the store, as far as one replica knows it.
@@ -32,7 +33,8 @@ pub enum TieringPhase {
     Never,
     /// The partition has had a remote log. The store may still have its records, so deletions must still be saved.
     Ended,
-    /// The partition has a remote log. The store must have the records from the saved start to the local start.
+    /// The partition has a remote log, or its first upload has begun. The store must have the records from the saved
+    /// start to the local start.
     Active,
 }
 
@@ -57,27 +59,37 @@ impl SavedStart {
         leader_epoch: LeaderEpoch(0),
         offset: Offset(0),
         tiering: TieringPhase::Never,
-        compacted_at: MetadataIndex(0),
+        outdated_before: MetadataIndex(0),
     };
 
     /// Returns the value for a deletion that a leader has made after tiering was switched off.
     pub(crate) fn after_tiering(leader_epoch: LeaderEpoch, offset: Offset) -> Self {
-        Self { leader_epoch, offset, tiering: TieringPhase::Ended, ..Self::NONE }
+        Self::NONE.moved_to(leader_epoch, offset, TieringPhase::Ended)
     }
 
-    /// Returns the later start and the later compaction, which different replicas may have saved.
+    /// Returns the later start and the later index, which different replicas may have saved.
     pub(crate) fn merge(self, other: Self) -> Self {
         let later = std::cmp::max_by_key(self, other, |start| (start.leader_epoch, start.offset, start.tiering));
-        Self { compacted_at: self.compacted_at.max(other.compacted_at), ..later }
+        later.outdating(self.outdated_before.max(other.outdated_before))
+    }
+
+    /// Returns this start with the segment lists from before `index` outdated too.
+    pub(crate) fn outdating(self, index: MetadataIndex) -> Self {
+        Self { outdated_before: self.outdated_before.max(index), ..self }
+    }
+
+    /// Returns this start with a new deletion. The outdated lists stay outdated.
+    pub(crate) fn moved_to(self, leader_epoch: LeaderEpoch, offset: Offset, tiering: TieringPhase) -> Self {
+        Self { leader_epoch, offset, tiering, ..self }
     }
 
     pub(crate) fn is_tiered(self) -> bool {
         self.tiering == TieringPhase::Active
     }
 
-    /// Returns whether the segment list of this version can have values whose tombstones compaction has removed.
-    pub(crate) fn is_compacted_since(self, version: UploadId) -> bool {
-        version.index < self.compacted_at
+    /// Returns whether the segment list of this version can have records that have been removed from the log since.
+    pub(crate) fn outdates(self, version: UploadId) -> bool {
+        version.index < self.outdated_before
     }
 
     /// Returns what to save once the metadata has this `state` and this `recorded` log, which may be a removed one.
@@ -89,7 +101,7 @@ impl SavedStart {
             None if state.awaits_recovery => self,
             // A follower can receive a later deletion from its leader before its metadata has the end of tiering.
             Some(remote) if self.leader_epoch == leader_epoch && self.offset > remote.start => self,
-            Some(remote) => Self { leader_epoch, offset: remote.start, tiering: TieringPhase::Active, ..self },
+            Some(remote) => self.moved_to(leader_epoch, remote.start, TieringPhase::Active),
             None if recorded.is_some() || self.is_tiered() => Self { tiering: TieringPhase::Ended, ..self },
             None => self,
         }
@@ -97,7 +109,7 @@ impl SavedStart {
 
     pub(super) fn digest(self, digest: Digest) -> Digest {
         let digest = digest.pair(self.leader_epoch.0 as u32, self.tiering as u32);
-        digest.word(self.offset.0 as u64).word(self.compacted_at.0)
+        digest.word(self.offset.0 as u64).word(self.outdated_before.0)
     }
 }
 
@@ -113,7 +125,7 @@ mod tests {
 
     #[test]
     fn a_compaction_outlasts_every_later_start() {
-        let compacted = |start| SavedStart { compacted_at: MetadataIndex(9), ..start };
+        let compacted = |start: SavedStart| start.outdating(MetadataIndex(9));
         let older = compacted(start(3, 50, Ended));
         let newer = start(4, 20, Active);
         assert_eq!([older.merge(newer), newer.merge(older)], [compacted(newer); 2]);

@@ -127,8 +127,8 @@ fn log_reports() -> LogReports {
 }
 
 fn saved_starts() -> SavedStarts {
-    let compacted_at = MetadataIndex(5);
-    let start = |tiering| SavedStart { leader_epoch: LeaderEpoch(1), offset: Offset(7), tiering, compacted_at };
+    let outdated_before = MetadataIndex(5);
+    let start = |tiering| SavedStart { leader_epoch: LeaderEpoch(1), offset: Offset(7), tiering, outdated_before };
     let starts = [TieringPhase::Active, TieringPhase::Ended].map(start);
     (0..).map(|index| (ORDERS, PartitionIndex(index))).zip(starts).collect()
 }

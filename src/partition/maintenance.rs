@@ -22,7 +22,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::time::Millis;
 use crate::log::{CleanedSegment, CleanerInput, Compaction, DeletedFiles, DirtyRange, Flush, LastBatch, LogError};
-use crate::metadata::saved_start::SavedStart;
+use crate::metadata::saved_start::TieringPhase;
 use crate::replication_rules::Durability;
 use crate::replication_rules::producers::ProducerRow;
 
@@ -438,8 +438,8 @@ impl PartitionInner {
         if let Role::Leading(leader) = &mut self.role {
             leader.core.on_log_start(start);
             if must_save {
-                let deletion = SavedStart::after_tiering(leader.core.leader_epoch(), self.log.log_start());
-                self.saved_start = SavedStart { compacted_at: self.saved_start.compacted_at, ..deletion };
+                let leader_epoch = leader.core.leader_epoch();
+                self.saved_start = self.saved_start.moved_to(leader_epoch, self.log.log_start(), TieringPhase::Ended);
             }
         }
         self.wake_readers(effects);

@@ -411,7 +411,7 @@ impl PartitionInner {
         // T6: in the other phases, followers take the start from the metadata, or need none.
         let saved_start = match self.saved_start.tiering {
             TieringPhase::Ended => self.saved_start,
-            _ => SavedStart { compacted_at: self.saved_start.compacted_at, ..SavedStart::NONE },
+            _ => SavedStart::NONE.outdating(self.saved_start.outdated_before),
         };
         Watermarks { high_watermark: self.role.high_watermark(), log_start, saved_start }
     }

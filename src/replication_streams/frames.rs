@@ -213,14 +213,14 @@ pub(super) fn encode_saved_start(start: SavedStart) -> Option<proto::SavedStart>
     (start != SavedStart::NONE).then_some(proto::SavedStart {
         leader_epoch: start.leader_epoch.0,
         offset: start.offset.0,
-        compacted_at: start.compacted_at.0,
+        outdated_before: start.outdated_before.0,
     })
 }
 
 pub(super) fn decode_saved_start(start: Option<proto::SavedStart>) -> SavedStart {
     let Some(start) = start else { return SavedStart::NONE };
     let deletion = SavedStart::after_tiering(LeaderEpoch(start.leader_epoch), Offset(start.offset));
-    SavedStart { compacted_at: MetadataIndex(start.compacted_at), ..deletion }
+    deletion.outdating(MetadataIndex(start.outdated_before))
 }
 
 fn decode_offset(number: i64) -> Result<Offset, MalformedFrame> {
@@ -234,7 +234,7 @@ mod tests {
     #[test]
     fn only_the_rows_that_had_a_saved_start_have_one_after_decoding() {
         let deletion = SavedStart::after_tiering(LeaderEpoch(0), Offset(3));
-        let saved = SavedStart { compacted_at: MetadataIndex(5), ..deletion };
+        let saved = deletion.outdating(MetadataIndex(5));
         for starts in [[SavedStart::NONE; 2], [SavedStart::NONE, saved], [saved, SavedStart::NONE]] {
             let marks = starts.map(|saved_start| Watermarks { saved_start, ..Watermarks::new(Offset(9), Offset(4)) });
             let rows: Vec<(StreamHandle, Watermarks)> = (7..).zip(marks).collect();

@@ -37,7 +37,7 @@ use crate::base::world::World;
 use crate::log::{DirMeta, DiskStats, EndEstimate, LastShutdown, LogError};
 use crate::metadata::Image;
 use crate::metadata::nodes::Strays;
-use crate::metadata::saved_start::SavedStarts;
+use crate::metadata::saved_start::{SavedStart, SavedStarts};
 use crate::partition::{Partition, PartitionError};
 pub use catalog::DiskIndex;
 use catalog::{Catalog, CopyId, Entry, Place, SavedOffsets, User};
@@ -384,7 +384,10 @@ impl LogDirs {
             self.catalog().set_recalled_starts(Arc::clone(&recalled));
         }
         let own = recalled.iter().filter(|((_, origin), _)| *origin == self.bootstrap);
-        own.map(|((key, _), start)| (*key, *start)).collect()
+
+        // No start outdates the lists that have yet to be written.
+        let limit = |start: &SavedStart| start.outdated_before.min(image.applied());
+        own.map(|((key, _), start)| (*key, SavedStart { outdated_before: limit(start), ..*start })).collect()
     }
 
     /// Returns the state to report for an open replica's log. Takes the partition lock.
@@ -549,8 +552,9 @@ impl LogDirs {
     /// no write, if their records were flushed before this one.
     pub fn checkpoint_through(&self, disk: DiskIndex, partition: &Partition, needed: Offset) -> Result<(), LogError> {
         // The catalog is read first. If it is ahead of the file, the next call waits for the write or sees it fail.
-        let index = partition.saved_start().compacted_at;
-        let has_note = self.catalog().used_by(partition).is_some_and(|(_, it)| it.offsets.start.compacted_at == index);
+        let index = partition.saved_start().outdated_before;
+        let saved_index = self.catalog().used_by(partition).map(|(_, entry)| entry.offsets.start.outdated_before);
+        let has_note = saved_index == Some(index);
         if has_note && self.checkpointed_recovery_point(disk, partition).is_some_and(|saved| saved >= needed) {
             return self.dirs[disk].check_usable();
         }

@@ -21,7 +21,7 @@ use crate::metadata::remote::{Ownership, RemoteLog, RemoteStore, UploadId};
 use crate::partition::find_adoptable_list;
 use crate::remote::{OwnerObjects, RemoteAccess, RemoteError, RemoteSegment, SegmentList, standstill_allowance};
 
-/// How long an upload waits for the worker of its disk before it begins.
+/// How long an upload waits for a worker of its disk.
 const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How often the store's marker and claim are looked for. The check fails for a moment whenever this broker's metadata
@@ -86,7 +86,7 @@ impl<'a> Attempt<'a> {
         let from = self.log.map_or(start, |log| log.end().max(start));
         let worker = partition.export_worker();
         let begun = timeout(DISK_TIMEOUT, worker.compute(move || partition.begin_export(epoch, from))).await;
-        let begun = begun.map_err(|_| JobError::Other(HintedError::new("the partition's disk does not respond")))?;
+        let begun = begun.map_err(|_| describe_hung_disk())?;
 
         let claim = self.check_fresh_claims().await?;
         if let Some((adopted, start)) = self.find_lost_list(start).await? {
@@ -97,10 +97,20 @@ impl<'a> Attempt<'a> {
         // Adopting a list needs no export, so the lack of one counts only now.
         let export = begun?.ok_or(JobError::Outdated)?;
 
+        // T6: a broker's disk must show that the partition is tiered before the store has a list of it. The checkpoint
+        // is written while the records are uploaded.
+        let checkpoint = self.context.job.version.is_none().then(|| {
+            self.context.partition.note_first_upload(epoch, start);
+            self.context.broker.request_checkpoint(&self.context.partition)
+        });
+
         let access = Arc::clone(&self.access);
         let id = self.id;
         let uploaded = self.access.run(async move { Box::pin(export.upload(&access, id)).await }).await;
         let added = uploaded.ok_or(JobError::Outdated)??;
+        if let Some(checkpoint) = checkpoint {
+            timeout(DISK_TIMEOUT, checkpoint.written()).await.map_err(|_| describe_hung_disk())?;
+        }
 
         // The start may have moved during the upload. The commit keeps the later one, and the next list records it.
         self.write_list(claim, previous, start, Some(added)).await
@@ -201,6 +211,10 @@ impl<'a> Attempt<'a> {
         self.context.check_continuity()?;
         Ok(passed)
     }
+}
+
+fn describe_hung_disk() -> JobError {
+    JobError::Other(HintedError::new("the partition's disk does not respond"))
 }
 
 async fn check_owner(access: Arc<RemoteAccess>) -> Result<(RemoteStore, OwnerObjects), RemoteError> {

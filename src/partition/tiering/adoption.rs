@@ -16,7 +16,7 @@ use tracing::warn;
 use super::agreement::{Agreement, DISK_TIMEOUT, LocalBatches, compare_lists, compare_with_log};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::EpochStart;
-use crate::metadata::remote::{RemoteLog, RemoteSegments, RemoteStore, UploadId};
+use crate::metadata::remote::{RemoteLog, RemoteSegments, UploadId};
 use crate::metadata::saved_start::SavedStart;
 use crate::partition::state::Partition;
 use crate::remote::{
@@ -37,9 +37,17 @@ struct LogHistory {
 
 /// The result of comparing a recovered remote log with the store.
 pub(crate) enum RecoveredList {
-    /// The records of this list begin at the offset, which includes the deletions that the list lacks.
-    Newer(SegmentList, RemoteSegments, Offset),
+    /// The records of this list begin at `start`, which includes the deletions that the list lacks.
+    Newer {
+        version: UploadId,
+        segments: RemoteSegments,
+        start: Offset,
+    },
     Unchanged,
+    /// The topic is compacted, and its log has all offsets of the newer list.
+    Ignored,
+    /// The newer list is from this leader epoch, which the metadata has not reached.
+    LaterEpoch(LeaderEpoch),
     /// The store no longer has the list that the metadata names. The records now begin at `start`.
     Deleted {
         start: Offset,
@@ -56,36 +64,38 @@ pub(crate) fn find_missed_deletion(partition: &Partition) -> Option<Offset> {
     let mut start = history.known_start(&[]);
 
     // Records that an operator has given up stay readable until their removal, but outdated ones must not.
-    if remote.skips_store() && remote.version.is_some_and(|version| history.saved_start.is_compacted_since(version)) {
+    if remote.skips_store() && remote.version.is_some_and(|version| history.saved_start.outdates(version)) {
         start = start.max(history.local_start_as_leader(remote));
     }
     (start > current_start).then_some(start)
 }
 
-/// Fails if `log` would serve records from before a compaction, unless an operator has accepted that (T6). Dropping
-/// them needs a decision too, because the compaction may have been the result of restoring a wrong backup.
-pub(crate) fn check_not_outdated(
+/// Fails if `log` would serve records that may have been removed since, unless an operator has accepted that (T6).
+/// Dropping them needs a decision too, because the removal may have been the result of restoring a wrong backup.
+fn check_not_outdated(
     key: PartitionKey,
     log: RemoteLog,
     saved_start: SavedStart,
-    store: Option<&RemoteStore>,
+    is_accepted: bool,
 ) -> Result<(), RemoteError> {
-    let outdated = log.version.filter(|version| log.has_records() && saved_start.is_compacted_since(*version));
+    let outdated = log.version.filter(|version| log.has_records() && saved_start.outdates(*version));
     let Some(version) = outdated else { return Ok(()) };
     let list = object_key(key, version, ObjectKind::List);
 
     // An acceptance applies to all partitions, so the operator may have meant another one.
-    if store.is_some_and(|store| store.accepted_before > 0) {
+    if is_accepted {
         warn!(
             event = "remote.outdated_list_accepted",
-            list, "accepted remote records from before a compaction, so deleted keys can have their old values again"
+            list,
+            "accepted remote records from before a compaction or another cluster's use of the topic, so deleted \
+             records and keys can be readable again"
         );
         return Ok(());
     }
     Err(RemoteError::Undecided(format!(
-        "the topic was compacted after {list} was written, so its records can include values whose tombstones are \
-         gone; to give them up, move the topic's .list objects from before the compaction out of the store; then, or \
-         to keep them, run `dohle remote claim --adopt-uploads`"
+        "the topic was compacted, or another cluster has had its disks, after {list} was written, so the list can have \
+         deleted records and values whose tombstones are gone; to give them up, move the topic's .list objects from \
+         before then out of the store; then, or to keep them, run `dohle remote claim --adopt-uploads`"
     )))
 }
 
@@ -93,6 +103,7 @@ pub(crate) fn check_not_outdated(
 pub(crate) async fn find_recovered_list(
     access: &RemoteAccess,
     partition: &Arc<Partition>,
+    leader_epoch: LeaderEpoch,
 ) -> Result<RecoveredList, RemoteError> {
     let bucket = access.bucket()?;
     let (objects, takeovers, history) = survey(access, &bucket, partition).await?;
@@ -112,14 +123,26 @@ pub(crate) async fn find_recovered_list(
              gone for good"
         )));
     }
-    Ok(match (newer, history.start_without_list().filter(|_| listed_end.is_none())) {
-        (Some((list, segments)), _) => {
-            let start = list.start.max(known_start);
-            RecoveredList::Newer(list, segments, start)
+
+    let Some((list, segments)) = newer else {
+        if let Some(start) = history.start_without_list().filter(|_| listed_end.is_none()) {
+            return Ok(RecoveredList::Deleted { start });
         }
-        (None, Some(start)) => RecoveredList::Deleted { start },
-        (None, None) => RecoveredList::Unchanged,
-    })
+        check_not_outdated(key, history.remote.unwrap_or_default(), history.saved_start, is_accepted)?;
+        return Ok(RecoveredList::Unchanged);
+    };
+
+    // This leader's records would follow ones of a later epoch.
+    if list.leader_epoch >= leader_epoch {
+        return Ok(RecoveredList::LaterEpoch(list.leader_epoch));
+    }
+    let start = list.start.max(known_start);
+    let uploaded = RemoteLog { start, version: Some(list.version), segments: Some(segments), ..RemoteLog::default() };
+    if read_replica(partition, move |replica| replica.is_compacted_copy_of(uploaded)).await? {
+        return Ok(RecoveredList::Ignored);
+    }
+    check_not_outdated(key, uploaded, history.saved_start, is_accepted)?;
+    Ok(RecoveredList::Newer { version: list.version, segments, start })
 }
 
 /// Returns the newest segment list in the store that is newer than the partition's remote log, and whose records no
@@ -139,7 +162,7 @@ pub(crate) async fn find_adoptable_list(
     let found = Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, true)).await?;
 
     // The topic has been in use without that list's records, and they may have lost their tombstones.
-    let found = found.filter(|(list, _)| !history.saved_start.is_compacted_since(list.version));
+    let found = found.filter(|(list, _)| !history.saved_start.outdates(list.version));
     let Some((list, _)) = found else { return Ok(None) };
     let saved_start = history.limit_saved_start(&list.epochs);
     Ok(Some((list, saved_start)))
@@ -153,12 +176,19 @@ async fn survey(
 ) -> Result<(Vec<RemoteObject>, Takeovers, LogHistory), RemoteError> {
     let objects = bucket.list_partition((partition.topic, partition.index)).await?;
     let owner = bucket.read_mounted_owner().await?;
+    let history = read_replica(partition, LogHistory::of).await?;
+    Ok((objects, Takeovers::of(&owner, access.store_state().as_ref()), history))
+}
 
+/// Runs `read` on a worker, because a hung write can hold the partition lock.
+async fn read_replica<T: Send + 'static>(
+    partition: &Arc<Partition>,
+    read: impl FnOnce(&Partition) -> T + Send + 'static,
+) -> Result<T, RemoteError> {
     let replica = Arc::clone(partition);
     let worker = partition.export_worker();
-    let history = timeout(DISK_TIMEOUT, worker.call(move || LogHistory::of(&replica))).await;
-    let history = history.map_err(|_| RemoteError::Unavailable("the partition's disk does not respond".to_owned()))?;
-    Ok((objects, Takeovers::of(&owner, access.store_state().as_ref()), history))
+    let result = timeout(DISK_TIMEOUT, worker.call(move || read(&replica))).await;
+    result.map_err(|_| RemoteError::Unavailable("the partition's disk does not respond".to_owned()))
 }
 
 /// A list that nothing has contradicted.
@@ -400,7 +430,7 @@ mod tests {
     use crate::base::clock::WallMillis;
     use crate::base::ids::{MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid};
     use crate::base::object_store::tests::MemoryStore;
-    use crate::metadata::remote::{Checksum, LogRecovery, RemoteRecord};
+    use crate::metadata::remote::{Checksum, LogRecovery, RemoteRecord, RemoteStore};
     use crate::metadata::saved_start::TieringPhase;
     use crate::metadata::{Image, MetadataRecord};
     use crate::record::{Batch, BatchBuilder, BatchHeader};
@@ -637,18 +667,16 @@ mod tests {
     fn visible_records_from_before_a_compaction_need_an_operators_decision() {
         // The list has the index 7.
         let segments = Some(RemoteSegments { end: Offset(100), ..RemoteSegments::default() });
-        let store = RemoteStore::created(NodeId(1), "cluster", 1, MetadataIndex(1));
-        for (case, compacted_at, start, accepted_before, must_wait) in [
-            ("the topic was never compacted", 0, 0, 0, false),
-            ("the list is newer", 6, 0, 0, false),
-            ("the list is older", 8, 0, 0, true),
-            ("its records are deleted", 8, 100, 0, false),
-            ("the operator has accepted it", 8, 0, 1, false),
+        for (case, outdated_before, start, is_accepted, must_wait) in [
+            ("the topic was never compacted", 0, 0, false, false),
+            ("the list is newer", 6, 0, false, false),
+            ("the list is older", 8, 0, false, true),
+            ("its records are deleted", 8, 100, false, false),
+            ("the operator has accepted it", 8, 0, true, false),
         ] {
             let log = RemoteLog { start: Offset(start), version: Some(list().version), segments, ..RemoteLog::UNKNOWN };
-            let saved_start = SavedStart { compacted_at: MetadataIndex(compacted_at), ..SavedStart::NONE };
-            let store = RemoteStore { accepted_before, ..store.clone() };
-            assert_eq!(check_not_outdated(KEY, log, saved_start, Some(&store)).is_err(), must_wait, "{case}");
+            let saved_start = SavedStart::NONE.outdating(MetadataIndex(outdated_before));
+            assert_eq!(check_not_outdated(KEY, log, saved_start, is_accepted).is_err(), must_wait, "{case}");
         }
     }
 

@@ -29,7 +29,7 @@ pub(super) mod start_state;
 use std::sync::Arc;
 
 use super::state::{Partition, PartitionInner};
-use crate::base::ids::Offset;
+use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::mutants::Mutant;
 use crate::metadata::Image;
 use crate::metadata::remote::RemoteLog;
@@ -84,7 +84,15 @@ impl Partition {
     /// The pass may begin once the checkpoint has the saved start.
     pub(crate) fn note_compaction(&self) {
         let mut state = self.lock();
-        state.saved_start.compacted_at = state.saved_start.compacted_at.max(state.untiered_at);
+        state.saved_start = state.saved_start.outdating(state.untiered_at);
+    }
+
+    /// Notes that a leader is about to write a segment list that begins at `start`. Such a list can outlast metadata
+    /// that has never committed it, so it may be written only once the checkpoint has the saved start (T6).
+    pub(crate) fn note_first_upload(&self, leader_epoch: LeaderEpoch, start: Offset) {
+        let mut state = self.lock();
+        let tiered = SavedStart::NONE.moved_to(leader_epoch, start, TieringPhase::Active);
+        state.saved_start = state.saved_start.merge(tiered);
     }
 
     /// Takes the remote log from the metadata. Call this before applying a role from the same image, so that a new

@@ -14,8 +14,8 @@
 //! Each copy of a log has one line. Its origin and its end are `-` while the log is open. The file is replaced as a
 //! whole, so the offsets and states in it always belong together.
 //!
-//! The phase is `local`, `tiered` or `was-tiered`. If the log was compacted after tiering had ended, a colon and a
-//! metadata index follow.
+//! The phase is `local`, `tiered` or `was-tiered`. If the segment lists from before a metadata index are outdated, a
+//! colon and that index follow.
 //!
 //! The short lines keep the starts that the metadata may have lost, if no copy has them any more.
 
@@ -114,8 +114,8 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
 
 fn encode_start(text: &mut String, start: SavedStart, origin: Option<BootstrapId>) -> std::fmt::Result {
     write!(text, " {} {} {}", start.offset, start.leader_epoch, start.tiering.name())?;
-    if start.compacted_at != MetadataIndex(0) {
-        write!(text, ":{}", start.compacted_at.0)?;
+    if start.outdated_before != MetadataIndex(0) {
+        write!(text, ":{}", start.outdated_before.0)?;
     }
     origin.map_or(Ok(()), |origin| write!(text, "@{origin}"))
 }
@@ -159,12 +159,12 @@ fn parse_start(offset: Offset, leader_epoch: &str, tiering: &str) -> Option<(Sav
         Some((tiering, origin)) => (tiering, Some(origin.parse().ok()?)),
         None => (tiering, None),
     };
-    let (phase, compacted_at) = tiering.split_once(':').unwrap_or((tiering, "0"));
+    let (phase, outdated_before) = tiering.split_once(':').unwrap_or((tiering, "0"));
     let start = SavedStart {
         leader_epoch: LeaderEpoch(leader_epoch.parse().ok()?),
         offset,
         tiering: TieringPhase::named(phase)?,
-        compacted_at: MetadataIndex(compacted_at.parse().ok()?),
+        outdated_before: MetadataIndex(outdated_before.parse().ok()?),
     };
     Some((start, origin))
 }
@@ -225,7 +225,7 @@ mod tests {
         let open = Entry::new(manifest, "crc".into(), 0, Place::Top);
         let offsets = SavedOffsets { recovery_point: Offset(8), high_watermark: Offset(7), ..SavedOffsets::default() };
         let deletion = SavedStart::after_tiering(LeaderEpoch(2), Offset(3));
-        let start = SavedStart { compacted_at: MetadataIndex(5), ..deletion };
+        let start = deletion.outdating(MetadataIndex(5));
         let kept = Entry {
             offsets: SavedOffsets { start, ..offsets },
             is_start_unknown: true,

@@ -170,9 +170,9 @@ impl LogDirs {
                     topic = %topic.name,
                     partition = %index,
                     before_offset = %start.offset,
-                    was_compacted = start.compacted_at != MetadataIndex(0),
+                    is_outdated = start.outdated_before != MetadataIndex(0),
                     "records that this broker had deleted or compacted may be readable again, because the metadata \
-                     was recovered without it; see docs/recovery-background.md for how to repeat the deletion"
+                     does not know of that; see docs/recovery-background.md for how to repeat the deletion"
                 );
             }
         }

@@ -287,7 +287,7 @@ fn compact_after_tiering(cluster: &Cluster, store: &Store, topic: &mut Topic) {
     compact(cluster, topic);
 }
 
-const WAS_COMPACTED: &str = "the topic was compacted after";
+const IS_OUTDATED: &str = "the topic was compacted, or another cluster has had its disks";
 
 /// Restores two backups from before a compaction, and checks that the leader waits. Also returns the local start.
 fn restore_after_compaction() -> (Store, Cluster, Topic, i64) {
@@ -303,7 +303,7 @@ fn restore_after_compaction() -> (Store, Cluster, Topic, i64) {
 
     for backup in [before_tiering, after_uploads] {
         restore_and_restart(&mut cluster, &backup);
-        wait_for_adoption_request(&cluster, WAS_COMPACTED);
+        wait_for_adoption_request(&cluster, IS_OUTDATED);
         assert!(topic.try_fetch(0).is_err());
         cluster.stop(1);
     }
@@ -354,7 +354,7 @@ fn a_replica_that_is_added_later_learns_of_a_compaction_after_tiering() {
     store.bring_back();
     restore_quorum(&mut cluster, &backup);
     (2..=3).for_each(|node| cluster.restart(node));
-    wait_for_adoption_request(&cluster, WAS_COMPACTED);
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
 }
 
 #[test]
@@ -368,9 +368,7 @@ fn an_adopted_topic_that_was_compacted_does_not_get_its_old_remote_records_back(
     cluster.stop(1);
 
     restore_and_restart(&mut cluster, &backup);
-    let id = wait_for_stray(&cluster);
-    let settings: String = SEGMENT_SETTINGS.iter().map(|(key, value)| format!(" --config {key}={value}")).collect();
-    let adopt = format!("stray adopt {id} --partitions 1 --config remote.storage.enable=false{settings}");
+    let adopt = prepare_untiered_adoption(&cluster);
     claim(&cluster, "remote claim --yes");
     wait_for_output(&cluster, 1, &adopt, 0, "");
     compact(&cluster, &mut topic);
@@ -595,31 +593,98 @@ fn a_deletion_survives_an_accidental_bootstrap_that_finds_its_log_gone() {
     wait_until_active(&cluster, 1);
     return_to_backup(&mut cluster, &backup);
     force_election(&cluster, &topic);
+
+    // The new cluster may have adopted the log and moved it away.
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
+    claim(&cluster, "remote claim --adopt-uploads --yes");
     topic.wait_for_start(5);
+}
+
+#[test]
+fn an_accidental_bootstrap_that_adopts_nothing_needs_no_decision() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+    cluster.stop(1);
+
+    bootstrap_again(&mut cluster);
+    wait_for_stray(&cluster);
+    return_to_backup(&mut cluster, &backup);
+    topic.wait_for_start(0);
+}
+
+/// Returns the command that adopts the only stray without its remote records.
+fn prepare_untiered_adoption(cluster: &Cluster) -> String {
+    let id = wait_for_stray(cluster);
+    let settings: String = SEGMENT_SETTINGS.iter().map(|(key, value)| format!(" --config {key}={value}")).collect();
+    format!("stray adopt {id} --partitions 1 --config remote.storage.enable=false{settings}")
 }
 
 #[test]
 fn a_deletion_survives_a_new_cluster_that_adopts_the_topic_for_a_while() {
     let store = Store::new();
     let mut cluster = store.start_node(&[CLUSTER_ID]);
-    let topic = Topic::create_tiered(&cluster, 3);
+    let mut topic = Topic::create_tiered(&cluster, 3);
     let backup = back_up(&cluster, "backup");
     trim(&cluster, JOBS, 5);
     cluster.stop(1);
 
     bootstrap_again(&mut cluster);
-    let id = wait_for_stray(&cluster);
-    wait_for_output(
-        &cluster,
-        1,
-        &format!("stray adopt {id} --partitions 1 --config remote.storage.enable=false"),
-        0,
-        "",
-    );
+    wait_for_output(&cluster, 1, &prepare_untiered_adoption(&cluster), 0, "");
     topic.wait_for_start(topic.tail());
 
     return_to_backup(&mut cluster, &backup);
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
+    claim(&cluster, "remote claim --adopt-uploads --yes");
     topic.wait_for_start(5);
+
+    // The next upload is later than the new cluster, so the next recovery needs no decision.
+    topic.append(1);
+    topic.wait_until_tiered();
+    cluster.stop(1);
+    restore_and_restart(&mut cluster, &backup);
+    topic.wait_for_start(5);
+}
+
+#[test]
+fn remote_records_do_not_return_unasked_after_a_new_cluster_has_compacted_the_topic() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let backup = back_up_plain_topic(&cluster);
+    let mut topic = tier(&cluster, 3);
+    let start = topic.tail();
+
+    // No regular checkpoint may have been written since the first upload.
+    cluster.kill(1);
+    bootstrap_again(&mut cluster);
+    let adopt = prepare_untiered_adoption(&cluster);
+    wait_for_output(&cluster, 1, &adopt, 0, "");
+    compact(&cluster, &mut topic);
+
+    // The wait outlasts a restart.
+    return_to_backup(&mut cluster, &backup);
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
+    cluster.kill(1);
+    cluster.restart(1);
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
+    assert!(topic.try_fetch(0).is_err());
+
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
+    topic.wait_for_offset(EARLIEST, start);
+}
+
+#[test]
+fn a_checkpoint_shows_that_a_partition_is_tiered_before_the_store_has_a_list() {
+    let store = Store::new();
+    let cluster = store.start_node(&[]);
+    back_up_plain_topic(&cluster);
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} --config remote.storage.enable=true"), 0, "");
+    Topic::new(&cluster, JOBS).append(2);
+    poll_until("a list is written", || store.list_with("list"), |lists| !lists.is_empty());
+
+    let checkpoint = fs::read_to_string(cluster.partition_dir(1, "jobs-0").with_file_name("checkpoint")).unwrap();
+    assert!(checkpoint.contains("tiered"), "{checkpoint}");
 }
 
 #[test]
