@@ -12,6 +12,7 @@ use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use crate::metadata::partitions::Partition;
 use crate::metadata::remote::{LogRecovery, RemoteLog};
 use crate::metadata::saved_start::{SavedStart, SavedStarts};
+use crate::metadata::topics::Topic;
 use crate::metadata::{Image, MetadataRecord};
 
 /// Adds to the starts that a node has reported, or clears them if there are no `saved_starts`.
@@ -91,6 +92,17 @@ pub(super) fn record_saved_starts(
     for (topic, logs) in changed {
         draft.record_remote_logs(topic, logs);
     }
+}
+
+/// Gives up the remote records of a topic that was adopted without them. No leader gets the reported starts then, so
+/// no later upload may adopt a list to which they apply.
+pub(super) fn remove_reported_logs(draft: &mut Draft<'_>, topic: TopicId) {
+    let image = draft.image();
+    let is_reported = |index| image.nodes().iter().any(|node| node.saved_starts.contains_key(&(topic, index)));
+    let partitions = image.topics().get(topic).into_iter().flat_map(Topic::partitions);
+    let reported = partitions.map(|(index, _)| index).filter(|index| is_reported(*index));
+    let removed = reported.map(|index| (index, Some(RemoteLog::removed(None)))).collect();
+    draft.record_remote_logs(topic, removed);
 }
 
 /// Lets the leaders of a topic go on without the store, because an operator has given up its remote records.

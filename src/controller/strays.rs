@@ -114,6 +114,8 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     // The settings of an existing topic may be older than these logs, and the request cannot correct them.
     if first.0 > 0 || draft.image().configs().is_tiering_enabled(topic) {
         remote::expect_lost_logs(draft, topic, first);
+    } else {
+        remote_recovery::remove_reported_logs(draft, topic);
     }
     super::schema_registry::configure_topic(draft);
     Ok(())

@@ -13,6 +13,10 @@ use crate::base::ids::{LeaderEpoch, MetadataIndex, Offset, PartitionIndex, Topic
 /// The starts that one broker has saved. None of them is [`SavedStart::NONE`].
 pub type SavedStarts = BTreeMap<(TopicId, PartitionIndex), SavedStart>;
 
+/// An [`outdated_before`](SavedStart::outdated_before) that covers every list so far, until a recovery gives it the
+/// index of the recovered metadata.
+pub(crate) const UNTIL_NEXT_RECOVERY: MetadataIndex = MetadataIndex(u64::MAX);
+
 /// States that the records before `offset` have been deleted, as far as they existed in `leader_epoch`.
 ///
 /// Once tiering is off, an unclean election can assign those offsets again, but only in a later epoch.

@@ -37,7 +37,7 @@ use crate::base::world::World;
 use crate::log::{DirMeta, DiskStats, EndEstimate, LastShutdown, LogError};
 use crate::metadata::Image;
 use crate::metadata::nodes::Strays;
-use crate::metadata::saved_start::{SavedStart, SavedStarts};
+use crate::metadata::saved_start::{SavedStart, SavedStarts, UNTIL_NEXT_RECOVERY};
 use crate::partition::{Partition, PartitionError};
 pub use catalog::DiskIndex;
 use catalog::{Catalog, CopyId, Entry, Place, SavedOffsets, User};
@@ -371,23 +371,31 @@ impl LogDirs {
 
     /// Returns the starts that the checkpoints had at startup and that `image` may lack. Forgets obsolete ones.
     pub(crate) fn review_recalled_starts(&self, image: &Image) -> SavedStarts {
-        // Another bootstrap has its own directory in the store, and may have used the same epochs and offsets for other
-        // records. Its starts are only kept, in case an operator restores its metadata.
-        let is_needed = |&(key, origin): &(PartitionKey, BootstrapId)| {
-            if origin == self.bootstrap { image.may_lack_start(key) } else { !image.topics().was_deleted(key.0) }
+        let review = |(key, origin): (PartitionKey, BootstrapId), start: SavedStart| {
+            let awaits_index = start.outdated_before == UNTIL_NEXT_RECOVERY;
+            if origin != self.bootstrap {
+                // Another bootstrap has its own directory in the store, and may have used the same epochs and offsets
+                // for other records. Its starts are only kept, in case an operator restores its metadata.
+                Some(start)
+            } else if !image.may_lack_start(key) {
+                (awaits_index && !image.topics().was_deleted(key.0)).then_some(start)
+            } else if awaits_index {
+                Some(SavedStart { outdated_before: image.applied(), ..start })
+            } else {
+                Some(start)
+            }
         };
 
         // A client chooses the number of partitions, so they are visited without the lock.
         let mut recalled = self.catalog().recalled_starts();
-        if !recalled.keys().all(is_needed) {
-            Arc::make_mut(&mut recalled).retain(|key, _| is_needed(key));
+        if recalled.iter().any(|(key, start)| review(*key, *start) != Some(*start)) {
+            let kept = recalled.iter().filter_map(|(key, start)| Some((*key, review(*key, *start)?)));
+            recalled = Arc::new(kept.collect());
             self.catalog().set_recalled_starts(Arc::clone(&recalled));
         }
-        let own = recalled.iter().filter(|((_, origin), _)| *origin == self.bootstrap);
-
-        // No start outdates the lists that have yet to be written.
-        let limit = |start: &SavedStart| start.outdated_before.min(image.applied());
-        own.map(|((key, _), start)| (*key, SavedStart { outdated_before: limit(start), ..*start })).collect()
+        let needed =
+            recalled.iter().filter(|((key, origin), _)| *origin == self.bootstrap && image.may_lack_start(*key));
+        needed.map(|((key, _), start)| (*key, *start)).collect()
     }
 
     /// Returns the state to report for an open replica's log. Takes the partition lock.

@@ -99,10 +99,11 @@ impl<'a> Attempt<'a> {
 
         // T6: a broker's disk must show that the partition is tiered before the store has a list of it. The checkpoint
         // is written while the records are uploaded.
-        let checkpoint = self.context.job.version.is_none().then(|| {
-            self.context.partition.note_first_upload(epoch, start);
-            self.context.broker.request_checkpoint(&self.context.partition)
-        });
+        let is_first = self.context.job.version.is_none();
+        if is_first && !self.context.partition.note_first_upload(epoch, start) {
+            return Err(JobError::Outdated);
+        }
+        let checkpoint = is_first.then(|| self.context.broker.request_checkpoint(&self.context.partition));
 
         let access = Arc::clone(&self.access);
         let id = self.id;

@@ -56,7 +56,7 @@ impl PartitionInner {
 
     /// Returns whether the start no longer moves through the metadata, although the store may still have records.
     pub(super) fn has_left_tiering(&self) -> bool {
-        self.saved_start.tiering == TieringPhase::Ended && !self.is_tiered()
+        self.saved_start.tiering != TieringPhase::Never && !self.is_tiered()
     }
 }
 
@@ -88,11 +88,16 @@ impl Partition {
     }
 
     /// Notes that a leader is about to write a segment list that begins at `start`. Such a list can outlast metadata
-    /// that has never committed it, so it may be written only once the checkpoint has the saved start (T6).
-    pub(crate) fn note_first_upload(&self, leader_epoch: LeaderEpoch, start: Offset) {
+    /// that has never committed it, so it may be written only once the checkpoint has the saved start (T6). Returns
+    /// false if tiering has been switched off in the meantime.
+    pub(crate) fn note_first_upload(&self, leader_epoch: LeaderEpoch, start: Offset) -> bool {
         let mut state = self.lock();
+        if !state.is_tiered() {
+            return false;
+        }
         let tiered = SavedStart::NONE.moved_to(leader_epoch, start, TieringPhase::Active);
         state.saved_start = state.saved_start.merge(tiered);
+        true
     }
 
     /// Takes the remote log from the metadata. Call this before applying a role from the same image, so that a new

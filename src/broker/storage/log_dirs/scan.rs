@@ -20,13 +20,13 @@ use tracing::warn;
 use super::catalog::{Catalog, DiskIndex, Entry, Place, RecalledStarts, SavedOffsets};
 use super::checkpoint::{self, RunStamp};
 use super::dir::Dir;
-use crate::base::ids::{BootstrapId, DirectoryId, LogState, MetadataIndex, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{BootstrapId, DirectoryId, LogState, Offset, PartitionIndex, TopicId};
 use crate::base::world::World;
 use crate::log::{
     DirMeta, FoundManifest, Generation, LastShutdown, LogDir, LogError, Manifest, Occupant, PartitionDirEntry,
     TxnIndexCount,
 };
-use crate::metadata::saved_start::SavedStart;
+use crate::metadata::saved_start::{SavedStart, UNTIL_NEXT_RECOVERY};
 
 /// The contents of one disk.
 #[derive(Default)]
@@ -166,11 +166,10 @@ fn recall_starts(disks: &[DiskContents], bootstrap: BootstrapId) -> RecalledStar
         let of_copies = contents.saved.iter().map(start_of);
 
         // A copy gives up this cluster's start when another cluster adopts it, and nothing records what that cluster
-        // then deletes or compacts. Every segment list so far may therefore be outdated. The index of the present is
-        // known only once the metadata has loaded (T6).
+        // then deletes or compacts. Every segment list so far may therefore be outdated (T6).
         let others = contents.starts_without_copy.iter().map(|(&(key, origin), &start)| {
             let has_returned = origin == bootstrap && contents.other_bootstrap.is_some();
-            ((key, origin), if has_returned { start.outdating(MetadataIndex(u64::MAX)) } else { start })
+            ((key, origin), if has_returned { start.outdating(UNTIL_NEXT_RECOVERY) } else { start })
         });
         for (key, start) in of_copies.chain(others).filter(|(_, start)| *start != SavedStart::NONE) {
             let latest = starts.entry(key).or_insert(start);

@@ -48,7 +48,7 @@ fn report(site: &mut Site, node: i32, starts: &[(TopicId, SavedStart)]) {
 
 #[test]
 fn the_latest_saved_start_counts_whichever_replica_has_it() {
-    let compacted = |start| SavedStart { outdated_before: MetadataIndex(9), ..start };
+    let compacted = |start: SavedStart| start.outdating(MetadataIndex(9));
     for (first, second, expected) in [
         (tiered(0, 10), tiered(0, 30), tiered(0, 30)),
         (tiered(0, 30), SavedStart::NONE, tiered(0, 30)),

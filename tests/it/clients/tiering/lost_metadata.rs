@@ -9,7 +9,6 @@ use super::replicas::{move_to, start_three_nodes};
 use super::store::Store;
 use super::topic::{EARLIEST, JOBS, LATEST_TIERED, SEGMENT_SETTINGS, Topic};
 use super::{SETTINGS, claim, wait_for_adoption_request, wait_for_status};
-use crate::accidents::{CLUSTER_ID, delete_metadata};
 use crate::clients::create_topic;
 use crate::clients::mirroring::topics::trim;
 use crate::cluster::Cluster;
@@ -17,7 +16,8 @@ use crate::health::{dohle, json, json_at, wait_for_output};
 use crate::kafka_api::WireClient;
 use crate::process::poll_until;
 
-const SWITCH_OFF: &str = "--config remote.storage.enable=false --config remote.log.delete.on.disable=true --yes";
+pub(super) const SWITCH_OFF: &str =
+    "--config remote.storage.enable=false --config remote.log.delete.on.disable=true --yes";
 
 #[track_caller]
 fn wait_for_waiting_leader(cluster: &Cluster) {
@@ -26,19 +26,19 @@ fn wait_for_waiting_leader(cluster: &Cluster) {
 }
 
 /// Creates the topic without tiering, and returns the path of a backup that has it.
-fn back_up_plain_topic(cluster: &Cluster) -> String {
+pub(super) fn back_up_plain_topic(cluster: &Cluster) -> String {
     create_topic(&cluster.client(), JOBS, (1, 1), &SEGMENT_SETTINGS);
     wait_for_output(cluster, 1, &format!("topic describe {JOBS}"), 0, JOBS);
     back_up(cluster, "backup")
 }
 
-fn back_up(cluster: &Cluster, name: &str) -> String {
+pub(super) fn back_up(cluster: &Cluster, name: &str) -> String {
     let backup = cluster.data_directory(1).join(name).display().to_string();
     json(cluster, 1, &format!("metadata backup {backup}"));
     backup
 }
 
-fn restore_and_restart(cluster: &mut Cluster, backup: &str) {
+pub(super) fn restore_and_restart(cluster: &mut Cluster, backup: &str) {
     let data = cluster.data_directory(1).display().to_string();
     let (code, output) = dohle(cluster, 1, &format!("metadata restore {backup} --data-dir {data} --yes"));
     assert_eq!(code, Some(0), "{output}");
@@ -46,7 +46,7 @@ fn restore_and_restart(cluster: &mut Cluster, backup: &str) {
 }
 
 /// Switches tiering on for the plain topic. Returns when all of its `batches` but the tail are only in the store.
-fn tier(cluster: &Cluster, batches: usize) -> Topic {
+pub(super) fn tier(cluster: &Cluster, batches: usize) -> Topic {
     wait_for_output(cluster, 1, &format!("topic alter {JOBS} --config remote.storage.enable=true"), 0, "");
     let mut topic = Topic::new(cluster, JOBS);
     topic.append(batches);
@@ -115,13 +115,13 @@ fn restore_quorum(cluster: &mut Cluster, backup: &str) {
 }
 
 /// Waits until this many brokers are unfenced, which they are only after their reports.
-fn wait_until_active(cluster: &Cluster, brokers: usize) {
+pub(super) fn wait_until_active(cluster: &Cluster, brokers: usize) {
     let count_brokers = || WireClient::connect(cluster.kafka(1)).call(12, &MetadataRequest::default()).brokers.len();
     poll_until("all brokers are active", count_brokers, |count| *count == brokers);
 }
 
 /// Elects a leader although every log is lost.
-fn force_election(cluster: &Cluster, topic: &Topic) {
+pub(super) fn force_election(cluster: &Cluster, topic: &Topic) {
     let elect = || {
         let output = dohle(cluster, 1, &format!("partition elect {JOBS}-0 --unclean --yes"));
         (output, topic.connect_to_leader().is_some())
@@ -268,7 +268,7 @@ fn a_broker_that_a_recovery_has_not_waited_for_reports_its_deletion() {
 }
 
 /// Lets compaction remove the first local batch of a topic whose tiering has ended.
-fn compact(cluster: &Cluster, topic: &mut Topic) {
+pub(super) fn compact(cluster: &Cluster, topic: &mut Topic) {
     let start = topic.tail();
     topic.wait_for_start(start);
     topic.append(1);
@@ -287,7 +287,7 @@ fn compact_after_tiering(cluster: &Cluster, store: &Store, topic: &mut Topic) {
     compact(cluster, topic);
 }
 
-const IS_OUTDATED: &str = "the topic was compacted, or another cluster has had its disks";
+pub(super) const IS_OUTDATED: &str = "the topic was compacted, or another cluster has had its disks";
 
 /// Restores two backups from before a compaction, and checks that the leader waits. Also returns the local start.
 fn restore_after_compaction() -> (Store, Cluster, Topic, i64) {
@@ -557,121 +557,18 @@ fn going_on_without_the_store_keeps_a_deletion_for_the_next_recovery() {
     topic.wait_for_start(5);
 }
 
-/// Starts a new cluster with the same id on the disk of a stopped node.
-fn bootstrap_again(cluster: &mut Cluster) {
-    delete_metadata(cluster, 1);
-    cluster.set_only_seed(1);
-    cluster.restart(1);
-}
-
-/// Replaces the new cluster with a backup of the first one.
-fn return_to_backup(cluster: &mut Cluster, backup: &str) {
-    cluster.stop(1);
-    delete_metadata(cluster, 1);
-    restore_and_restart(cluster, &format!("{backup} --not-locked --node-id 1"));
-}
-
 /// Returns the topic id of the only stray.
-fn wait_for_stray(cluster: &Cluster) -> String {
+pub(super) fn wait_for_stray(cluster: &Cluster) -> String {
     let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
     let strays = poll_until("the stray is reported", || json_at(cluster.admin(1), "stray list"), is_listed);
     strays[0]["topic_id"].as_str().unwrap().to_owned()
 }
 
-#[test]
-fn a_deletion_survives_an_accidental_bootstrap_that_finds_its_log_gone() {
-    let store = Store::new();
-    let mut cluster = store.start_node(&[CLUSTER_ID]);
-    let mut topic = Topic::create_tiered(&cluster, 3);
-    let backup = back_up(&cluster, "backup");
-    trim(&cluster, JOBS, 5);
-    cluster.stop(1);
-    fs::remove_dir_all(cluster.partition_dir(1, "jobs-0")).unwrap();
-    topic.batches.pop();
-
-    bootstrap_again(&mut cluster);
-    wait_until_active(&cluster, 1);
-    return_to_backup(&mut cluster, &backup);
-    force_election(&cluster, &topic);
-
-    // The new cluster may have adopted the log and moved it away.
-    wait_for_adoption_request(&cluster, IS_OUTDATED);
-    claim(&cluster, "remote claim --adopt-uploads --yes");
-    topic.wait_for_start(5);
-}
-
-#[test]
-fn an_accidental_bootstrap_that_adopts_nothing_needs_no_decision() {
-    let store = Store::new();
-    let mut cluster = store.start_node(&[CLUSTER_ID]);
-    let topic = Topic::create_tiered(&cluster, 3);
-    let backup = back_up(&cluster, "backup");
-    cluster.stop(1);
-
-    bootstrap_again(&mut cluster);
-    wait_for_stray(&cluster);
-    return_to_backup(&mut cluster, &backup);
-    topic.wait_for_start(0);
-}
-
 /// Returns the command that adopts the only stray without its remote records.
-fn prepare_untiered_adoption(cluster: &Cluster) -> String {
+pub(super) fn prepare_untiered_adoption(cluster: &Cluster) -> String {
     let id = wait_for_stray(cluster);
     let settings: String = SEGMENT_SETTINGS.iter().map(|(key, value)| format!(" --config {key}={value}")).collect();
     format!("stray adopt {id} --partitions 1 --config remote.storage.enable=false{settings}")
-}
-
-#[test]
-fn a_deletion_survives_a_new_cluster_that_adopts_the_topic_for_a_while() {
-    let store = Store::new();
-    let mut cluster = store.start_node(&[CLUSTER_ID]);
-    let mut topic = Topic::create_tiered(&cluster, 3);
-    let backup = back_up(&cluster, "backup");
-    trim(&cluster, JOBS, 5);
-    cluster.stop(1);
-
-    bootstrap_again(&mut cluster);
-    wait_for_output(&cluster, 1, &prepare_untiered_adoption(&cluster), 0, "");
-    topic.wait_for_start(topic.tail());
-
-    return_to_backup(&mut cluster, &backup);
-    wait_for_adoption_request(&cluster, IS_OUTDATED);
-    claim(&cluster, "remote claim --adopt-uploads --yes");
-    topic.wait_for_start(5);
-
-    // The next upload is later than the new cluster, so the next recovery needs no decision.
-    topic.append(1);
-    topic.wait_until_tiered();
-    cluster.stop(1);
-    restore_and_restart(&mut cluster, &backup);
-    topic.wait_for_start(5);
-}
-
-#[test]
-fn remote_records_do_not_return_unasked_after_a_new_cluster_has_compacted_the_topic() {
-    let store = Store::new();
-    let mut cluster = store.start_node(&[CLUSTER_ID]);
-    let backup = back_up_plain_topic(&cluster);
-    let mut topic = tier(&cluster, 3);
-    let start = topic.tail();
-
-    // No regular checkpoint may have been written since the first upload.
-    cluster.kill(1);
-    bootstrap_again(&mut cluster);
-    let adopt = prepare_untiered_adoption(&cluster);
-    wait_for_output(&cluster, 1, &adopt, 0, "");
-    compact(&cluster, &mut topic);
-
-    // The wait outlasts a restart.
-    return_to_backup(&mut cluster, &backup);
-    wait_for_adoption_request(&cluster, IS_OUTDATED);
-    cluster.kill(1);
-    cluster.restart(1);
-    wait_for_adoption_request(&cluster, IS_OUTDATED);
-    assert!(topic.try_fetch(0).is_err());
-
-    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
-    topic.wait_for_offset(EARLIEST, start);
 }
 
 #[test]
@@ -685,22 +582,4 @@ fn a_checkpoint_shows_that_a_partition_is_tiered_before_the_store_has_a_list() {
 
     let checkpoint = fs::read_to_string(cluster.partition_dir(1, "jobs-0").with_file_name("checkpoint")).unwrap();
     assert!(checkpoint.contains("tiered"), "{checkpoint}");
-}
-
-#[test]
-fn a_new_cluster_adopts_a_tiered_topic_only_if_its_remote_records_are_given_up() {
-    let store = Store::new();
-    let mut cluster = store.start_node(&[CLUSTER_ID]);
-    let topic = Topic::create_tiered(&cluster, 3);
-    cluster.stop(1);
-    bootstrap_again(&mut cluster);
-
-    let id = wait_for_stray(&cluster);
-    let adopt = |is_tiered: bool| format!("stray adopt {id} --partitions 1 --config remote.storage.enable={is_tiered}");
-    let is_decided = |(code, output): &(Option<i32>, String)| *code == Some(0) || output.contains("has no objects");
-    let (code, output) = poll_until("the adoption is decided", || dohle(&cluster, 1, &adopt(true)), is_decided);
-    assert_ne!(code, Some(0), "{output}");
-
-    wait_for_output(&cluster, 1, &adopt(false), 0, "");
-    topic.wait_for_start(topic.tail());
 }

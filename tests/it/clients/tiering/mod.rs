@@ -18,6 +18,7 @@ mod clones;
 mod faults;
 mod lifecycle;
 mod lost_metadata;
+mod new_cluster;
 mod readers;
 mod refused_claims;
 mod replicas;

@@ -1,0 +1,212 @@
+//! Tests of remote records whose logs a new bootstrap of the cluster has found on the disks.
+
+use std::fs;
+use std::path::Path;
+
+use super::lost_metadata::{
+    IS_OUTDATED, SWITCH_OFF, back_up, back_up_plain_topic, compact, force_election, prepare_untiered_adoption,
+    restore_and_restart, tier, wait_for_stray, wait_until_active,
+};
+use super::store::Store;
+use super::topic::{EARLIEST, JOBS, Topic};
+use super::{claim, wait_for_adoption_request, wait_for_status};
+use crate::accidents::{CLUSTER_ID, delete_metadata};
+use crate::clients::mirroring::topics::trim;
+use crate::cluster::Cluster;
+use crate::health::{dohle, json_at, wait_for_output};
+use crate::process::poll_until;
+
+/// Starts a new cluster with the same id on the disk of a stopped node.
+fn bootstrap_again(cluster: &mut Cluster) {
+    delete_metadata(cluster, 1);
+    cluster.set_only_seed(1);
+    cluster.restart(1);
+}
+
+/// Replaces the new cluster with a backup of the first one.
+fn return_to_backup(cluster: &mut Cluster, backup: &str) {
+    cluster.stop(1);
+    delete_metadata(cluster, 1);
+    restore_and_restart(cluster, &format!("{backup} --not-locked --node-id 1"));
+}
+
+#[test]
+fn a_deletion_survives_an_accidental_bootstrap_that_finds_its_log_gone() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let mut topic = Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+    trim(&cluster, JOBS, 5);
+    cluster.stop(1);
+    fs::remove_dir_all(cluster.partition_dir(1, "jobs-0")).unwrap();
+    topic.batches.pop();
+
+    bootstrap_again(&mut cluster);
+    wait_until_active(&cluster, 1);
+    return_to_backup(&mut cluster, &backup);
+    force_election(&cluster, &topic);
+
+    // The new cluster may have adopted the log and moved it away.
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
+    claim(&cluster, "remote claim --adopt-uploads --yes");
+    topic.wait_for_start(5);
+}
+
+#[test]
+fn an_accidental_bootstrap_that_adopts_nothing_needs_no_decision() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+    cluster.stop(1);
+
+    bootstrap_again(&mut cluster);
+    wait_for_stray(&cluster);
+    return_to_backup(&mut cluster, &backup);
+    topic.wait_for_start(0);
+}
+
+#[test]
+fn a_deletion_survives_a_new_cluster_that_adopts_the_topic_for_a_while() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let mut topic = Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+    trim(&cluster, JOBS, 5);
+    cluster.stop(1);
+
+    bootstrap_again(&mut cluster);
+    wait_for_output(&cluster, 1, &prepare_untiered_adoption(&cluster), 0, "");
+    topic.wait_for_start(topic.tail());
+
+    return_to_backup(&mut cluster, &backup);
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
+    claim(&cluster, "remote claim --adopt-uploads --yes");
+    topic.wait_for_start(5);
+
+    // The next upload is later than the new cluster, so the next recovery needs no decision.
+    topic.append(1);
+    topic.wait_until_tiered();
+    cluster.stop(1);
+    restore_and_restart(&mut cluster, &backup);
+    topic.wait_for_start(5);
+}
+
+#[test]
+fn remote_records_do_not_return_unasked_after_a_new_cluster_has_compacted_the_topic() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let backup = back_up_plain_topic(&cluster);
+    let mut topic = tier(&cluster, 3);
+    let start = topic.tail();
+    cluster.stop(1);
+    bootstrap_again(&mut cluster);
+    let adopt = prepare_untiered_adoption(&cluster);
+    wait_for_output(&cluster, 1, &adopt, 0, "");
+    compact(&cluster, &mut topic);
+
+    // The wait outlasts a restart.
+    return_to_backup(&mut cluster, &backup);
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
+    cluster.kill(1);
+    cluster.restart(1);
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
+    assert!(topic.try_fetch(0).is_err());
+
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
+    topic.wait_for_offset(EARLIEST, start);
+}
+
+#[test]
+fn an_upload_adopts_no_list_that_a_new_cluster_has_outdated() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    wait_for_status(&cluster, "the cluster has a directory", |status| status["ownership"] == "sole");
+    let backup = back_up(&cluster, "backup");
+    let mut topic = Topic::create_tiered(&cluster, 3);
+    let start = topic.tail();
+    cluster.stop(1);
+    bootstrap_again(&mut cluster);
+    wait_for_output(&cluster, 1, &prepare_untiered_adoption(&cluster), 0, "");
+    compact(&cluster, &mut topic);
+
+    // The backup lacks the topic, so the first cluster adopts it too.
+    return_to_backup(&mut cluster, &backup);
+    let adopt = prepare_untiered_adoption(&cluster);
+    claim(&cluster, "remote claim --yes");
+    wait_for_output(&cluster, 1, &adopt, 0, "");
+
+    wait_for_output(&cluster, 1, &format!("topic alter {JOBS} --config remote.storage.enable=true"), 0, "");
+    topic.append(1);
+    topic.wait_until_tiered();
+    assert_eq!(topic.look_up(EARLIEST), start);
+}
+
+#[test]
+fn remote_records_do_not_return_unasked_after_a_new_cluster_has_purged_the_logs() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+    cluster.stop(1);
+    bootstrap_again(&mut cluster);
+    wait_for_output(&cluster, 1, &format!("stray purge {} --yes", wait_for_stray(&cluster)), 0, "");
+    let strays = || json_at(cluster.admin(1), "stray list");
+    poll_until("the stray is gone", strays, |strays| strays.as_array().is_some_and(Vec::is_empty));
+
+    return_to_backup(&mut cluster, &backup);
+    force_election(&cluster, &topic);
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
+}
+
+#[test]
+fn a_recovery_waits_for_a_decision_even_if_the_old_metadata_was_put_back_first() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let mut topic = Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+    cluster.stop(1);
+
+    let data = cluster.data_directory(1);
+    let aside = data.join("aside");
+    fs::create_dir(&aside).unwrap();
+    let move_metadata = |from: &Path, to: &Path| {
+        for name in ["metadata", "node.toml", "session.toml", "hard_state"] {
+            fs::rename(from.join(name), to.join(name)).unwrap();
+        }
+    };
+    move_metadata(&data, &aside);
+    cluster.set_only_seed(1);
+    cluster.restart(1);
+    wait_for_output(&cluster, 1, &prepare_untiered_adoption(&cluster), 0, "");
+    compact(&cluster, &mut topic);
+    cluster.stop(1);
+
+    delete_metadata(&cluster, 1);
+    move_metadata(&aside, &data);
+    cluster.restart(1);
+    cluster.wait_for_event(1, "remote.deletion_missed");
+    wait_until_active(&cluster, 1);
+    cluster.stop(1);
+
+    restore_and_restart(&mut cluster, &backup);
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
+}
+
+#[test]
+fn a_new_cluster_adopts_a_tiered_topic_only_if_its_remote_records_are_given_up() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    cluster.stop(1);
+    bootstrap_again(&mut cluster);
+
+    let id = wait_for_stray(&cluster);
+    let adopt = |is_tiered: bool| format!("stray adopt {id} --partitions 1 --config remote.storage.enable={is_tiered}");
+    let is_decided = |(code, output): &(Option<i32>, String)| *code == Some(0) || output.contains("has no objects");
+    let (code, output) = poll_until("the adoption is decided", || dohle(&cluster, 1, &adopt(true)), is_decided);
+    assert_ne!(code, Some(0), "{output}");
+
+    wait_for_output(&cluster, 1, &adopt(false), 0, "");
+    topic.wait_for_start(topic.tail());
+}
