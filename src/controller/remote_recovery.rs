@@ -101,7 +101,7 @@ pub(super) fn remove_reported_logs(draft: &mut Draft<'_>, topic: TopicId) {
     let is_reported = |index| image.nodes().iter().any(|node| node.saved_starts.contains_key(&(topic, index)));
     let partitions = image.topics().get(topic).into_iter().flat_map(Topic::partitions);
     let reported = partitions.map(|(index, _)| index).filter(|index| is_reported(*index));
-    let removed = reported.map(|index| (index, Some(RemoteLog::removed(None)))).collect();
+    let removed: Vec<_> = reported.map(|index| (index, Some(RemoteLog::removed(None)))).collect();
     draft.record_remote_logs(topic, removed);
 }
 

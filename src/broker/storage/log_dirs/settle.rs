@@ -257,7 +257,7 @@ impl LogDirs {
                     (entry.name, entry.place, entry.origin) = (Arc::clone(name), Place::Top, None);
 
                     // Another cluster's start does not apply in this one. It remains among the recalled starts,
-                    // where its lack of a copy tells that cluster that the log was used.
+                    // where its lack of a copy shows that cluster that the log was used.
                     if entry.start_origin.take().is_some_and(|origin| origin != self.bootstrap) {
                         entry.offsets.start = SavedStart::NONE;
                     }
