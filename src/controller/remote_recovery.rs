@@ -12,7 +12,6 @@ use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
 use crate::metadata::partitions::Partition;
 use crate::metadata::remote::{LogRecovery, RemoteLog};
 use crate::metadata::saved_start::{SavedStart, SavedStarts};
-use crate::metadata::topics::Topic;
 use crate::metadata::{Image, MetadataRecord};
 
 /// Adds to the starts that a node has reported, or clears them if there are no `saved_starts`.
@@ -94,15 +93,15 @@ pub(super) fn record_saved_starts(
     }
 }
 
-/// Gives up the remote records of a topic that was adopted without them. No leader gets the reported starts then, so
-/// no later upload may adopt a list to which they apply.
-pub(super) fn remove_reported_logs(draft: &mut Draft<'_>, topic: TopicId) {
+/// Gives up the remote records of a topic that was adopted without them. The topic may be trimmed or compacted from now
+/// on, so no later upload may adopt one of its earlier lists.
+pub(super) fn give_up_lost_logs(draft: &mut Draft<'_>, topic: TopicId) {
     let image = draft.image();
+    let Some(adopted) = image.topics().get(topic).filter(|found| Image::can_be_tiered(&found.name)) else { return };
     let is_reported = |index| image.nodes().iter().any(|node| node.saved_starts.contains_key(&(topic, index)));
-    let partitions = image.topics().get(topic).into_iter().flat_map(Topic::partitions);
-    let reported = partitions.map(|(index, _)| index).filter(|index| is_reported(*index));
-    let removed: Vec<_> = reported.map(|index| (index, Some(RemoteLog::removed(None)))).collect();
-    draft.record_remote_logs(topic, removed);
+    let may_have_lists = |index: &PartitionIndex| image.remote().store().is_some() || is_reported(*index);
+    let indexes: Vec<PartitionIndex> = adopted.partitions().map(|(index, _)| index).filter(may_have_lists).collect();
+    draft.record_remote_logs(topic, indexes.into_iter().map(|index| (index, Some(RemoteLog::removed(None)))));
 }
 
 /// Lets the leaders of a topic go on without the store, because an operator has given up its remote records.

@@ -115,7 +115,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     if first.0 > 0 || draft.image().configs().is_tiering_enabled(topic) {
         remote::expect_lost_logs(draft, topic, first);
     } else {
-        remote_recovery::remove_reported_logs(draft, topic);
+        remote_recovery::give_up_lost_logs(draft, topic);
     }
     super::schema_registry::configure_topic(draft);
     Ok(())

@@ -208,10 +208,9 @@ impl Image {
         let deleted = || self.restorable().get(topic).map(|deleted| &*deleted.topic);
         match self.topics().get(topic).or_else(deleted).and_then(|found| found.partition(index)) {
             Some(partition) => {
-                // A leader saves the start before it ends the recovery. A removal without a version has ordered no
+                // A leader saves the start before it ends the recovery. A log without a version has ordered no
                 // deletion, so the store may keep the records for the next recovery.
-                let is_unsettled =
-                    |log: RemoteLog| if log.is_removed { log.version.is_none() } else { log.is_recovered() };
+                let is_unsettled = |log: RemoteLog| log.version.is_none() || !log.is_removed && log.is_recovered();
                 partition.state.awaits_recovery || self.remote.log(topic, index).is_some_and(is_unsettled)
             }
             // An operator can still adopt the partition's strays.

@@ -371,19 +371,21 @@ impl LogDirs {
 
     /// Returns the starts that the checkpoints had at startup and that `image` may lack. Forgets obsolete ones.
     pub(crate) fn review_recalled_starts(&self, image: &Image) -> SavedStarts {
-        let review = |(key, origin): (PartitionKey, BootstrapId), start: SavedStart| {
-            let awaits_index = start.outdated_before == UNTIL_NEXT_RECOVERY;
+        let review = |(key, origin): (PartitionKey, BootstrapId), mut start: SavedStart| {
+            // Another bootstrap has its own directory in the store, and may have used the same epochs and offsets for
+            // other records. Its starts are only kept, in case an operator restores its metadata.
             if origin != self.bootstrap {
-                // Another bootstrap has its own directory in the store, and may have used the same epochs and offsets
-                // for other records. Its starts are only kept, in case an operator restores its metadata.
-                Some(start)
-            } else if !image.may_lack_start(key) {
-                (awaits_index && !image.topics().was_deleted(key.0)).then_some(start)
-            } else if awaits_index {
-                Some(SavedStart { outdated_before: image.applied(), ..start })
-            } else {
-                Some(start)
+                return Some(start);
             }
+            if start.outdated_before == UNTIL_NEXT_RECOVERY {
+                // A report reaches no leader once the partition has had its election.
+                let partition = image.topics().get(key.0).and_then(|topic| topic.partition(key.1));
+                if partition.is_some_and(|partition| !partition.state.awaits_recovery) {
+                    return Some(start);
+                }
+                start.outdated_before = image.applied();
+            }
+            image.may_lack_start(key).then_some(start)
         };
 
         // A client chooses the number of partitions, so they are visited without the lock.
@@ -393,8 +395,8 @@ impl LogDirs {
             recalled = Arc::new(kept.collect());
             self.catalog().set_recalled_starts(Arc::clone(&recalled));
         }
-        let needed =
-            recalled.iter().filter(|((key, origin), _)| *origin == self.bootstrap && image.may_lack_start(*key));
+        let own = recalled.iter().filter(|((_, origin), _)| *origin == self.bootstrap);
+        let needed = own.filter(|(_, start)| start.outdated_before != UNTIL_NEXT_RECOVERY);
         needed.map(|((key, _), start)| (*key, *start)).collect()
     }
 

@@ -689,8 +689,8 @@ fn a_stray_that_may_have_remote_records_is_not_adopted_without_a_decision_about_
     for (name, settings, expected) in [
         ("orders", vec![], Err(RejectionCode::PolicyViolation)),
         ("orders", vec![ENABLE], Ok(Some(RemoteLog::UNKNOWN))),
-        ("orders", vec![DISABLE[0]], Ok(None)),
-        ("orders", vec![COMPACT], Ok(None)),
+        ("orders", vec![DISABLE[0]], Ok(Some(RemoteLog::removed(None)))),
+        ("orders", vec![COMPACT], Ok(Some(RemoteLog::removed(None)))),
         ("__consumer_offsets", vec![], Ok(None)),
     ] {
         let mut site = Site::new();

@@ -7,7 +7,8 @@
 //! - `clones.rs`: a clone with the same bytes and creation time, which runs while the original is stopped, and a
 //!   restart or a suspension of all brokers, which looks the same.
 //! - `restore.rs`: `dohle cluster restore`.
-//! - `lost_metadata.rs`: old backups and new clusters, which do not know that a topic was tiered.
+//! - `lost_metadata.rs`: old backups, which do not know that a topic was tiered.
+//! - `new_cluster.rs`: a new bootstrap on the same disks, and the return to the first one.
 //! - `refused_claims.rs`: the cases in which `dohle remote claim` would lose records.
 //! - `transactions.rs`: a transaction that has lost its markers after some of its records were uploaded.
 //! - `store.rs`, `topic.rs`: the store's files, and a topic whose segments and records are known.
