@@ -16,6 +16,7 @@ REPOSITORY = Path(__file__).resolve().parent.parent
 STEP = """#!/usr/bin/env bash
 [ "$1" != --help ] || exec printf 'options:\\n  --out OUT\\n\\ncases:\\n  small  One case\\n'
 echo "${0##*/} $*" >>"$CONTROL/calls"
+echo "$CARGO_TARGET_DIR" >"$CONTROL/target"
 [[ $(<source) = committed* && ! -e litter && -z $DOHLE ]] || exit 1
 echo changed | tee source >litter
 if [ "$1" = --out ]; then
@@ -170,6 +171,16 @@ def check_reuse(project, first):
     assert find_row(project.qualify(1, "--reuse", second, "fuzz-batch"), "fuzz-batch") == (first, "passed", "1")
 
 
+def check_target_directory(project):
+    project.environment["CARGO_TARGET_DIR"] = str(project.control / "in-use")
+    project.qualify(1, "--only", "run")
+    assert (project.control / "target").read_text().endswith("/store/clone/target\n")
+
+    warm = project.control / "warm"
+    project.qualify(1, "--only", "mixed-01", "--target-dir", warm)
+    assert (project.control / "target").read_text() == f"{warm}\n"
+
+
 def check_real_steps():
     list_steps = runpy.run_path(str(REPOSITORY / ".ci/qualify"))["list_steps"]
     names = {step.name for step in list_steps(REPOSITORY, 1, "out")}
@@ -185,4 +196,5 @@ if __name__ == "__main__":
         first = project.commit("first")
         check_stop_and_resume(project, first)
         check_reuse(project, first)
+        check_target_directory(project)
     print("All checks passed.")
