@@ -111,38 +111,40 @@ pub(crate) async fn find_recovered_list(
     let is_accepted = takeovers.has_acceptance();
     let key = (partition.topic, partition.index);
     let newer = Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, false)).await?;
-
-    // A bucket that is still being copied looks the same as one whose objects were deleted (T6).
     let stored_end = newer.as_ref().map(|(_, segments)| segments.end).or(listed_end);
     let known_start = history.known_start(newer.as_ref().map_or(&[][..], |(list, _)| &list.epochs));
-    let missing = history.find_missing_records(known_start, stored_end);
-    if let Some(Range { start, end }) = missing.filter(|_| !is_accepted) {
+
+    let found = match (newer, history.start_without_list().filter(|_| listed_end.is_none())) {
+        (None, Some(start)) => RecoveredList::Deleted { start },
+        (None, None) => {
+            check_not_outdated(key, history.remote.unwrap_or_default(), history.saved_start, is_accepted)?;
+            RecoveredList::Unchanged
+        }
+        // This leader's records would follow ones of a later epoch.
+        (Some((list, _)), _) if list.leader_epoch >= leader_epoch => RecoveredList::LaterEpoch(list.leader_epoch),
+        (Some((list, segments)), _) => {
+            let version = list.version;
+            let start = list.start.max(known_start);
+            let uploaded = RemoteLog { start, version: Some(version), segments: Some(segments), ..Default::default() };
+            if read_replica(partition, move |replica| replica.is_compacted_copy_of(uploaded)).await? {
+                RecoveredList::Ignored
+            } else {
+                check_not_outdated(key, uploaded, history.saved_start, is_accepted)?;
+                RecoveredList::Newer { version, segments, start }
+            }
+        }
+    };
+
+    // A bucket that is still being copied looks the same as one whose objects were deleted (T6). This check comes last,
+    // because its advice would also accept an outdated list.
+    if let Some(Range { start, end }) = history.find_missing_records(known_start, stored_end).filter(|_| !is_accepted) {
         return Err(RemoteError::Undecided(format!(
             "no .list object in the store has the records from offset {start} to {end}, and nothing shows that this \
              cluster has deleted them; put the objects back, or run `dohle remote claim --adopt-uploads` if they are \
              gone for good"
         )));
     }
-
-    let Some((list, segments)) = newer else {
-        if let Some(start) = history.start_without_list().filter(|_| listed_end.is_none()) {
-            return Ok(RecoveredList::Deleted { start });
-        }
-        check_not_outdated(key, history.remote.unwrap_or_default(), history.saved_start, is_accepted)?;
-        return Ok(RecoveredList::Unchanged);
-    };
-
-    // This leader's records would follow ones of a later epoch.
-    if list.leader_epoch >= leader_epoch {
-        return Ok(RecoveredList::LaterEpoch(list.leader_epoch));
-    }
-    let start = list.start.max(known_start);
-    let uploaded = RemoteLog { start, version: Some(list.version), segments: Some(segments), ..RemoteLog::default() };
-    if read_replica(partition, move |replica| replica.is_compacted_copy_of(uploaded)).await? {
-        return Ok(RecoveredList::Ignored);
-    }
-    check_not_outdated(key, uploaded, history.saved_start, is_accepted)?;
-    Ok(RecoveredList::Newer { version: list.version, segments, start })
+    Ok(found)
 }
 
 /// Returns the newest segment list in the store that is newer than the partition's remote log, and whose records no

@@ -354,7 +354,9 @@ fn plan_vouch(broker: &Broker, image: &Image) -> Option<Command> {
 /// Returns whether inheritance deserves a warning. Without tiered topics, only a few backups are kept, and a foreign
 /// cluster logs its own error, with other advice.
 fn needs_confirmation(remote: &Remote) -> bool {
-    let has_topics = remote.logs().next().is_some() || remote.purged_topics().next().is_some();
+    // A removed log without a version orders no deletion, and its topic may never have been tiered.
+    let has_logs = remote.logs().any(|(_, _, log)| !log.is_removed || log.version.is_some());
+    let has_topics = has_logs || remote.purged_topics().next().is_some();
     has_topics && remote.store().is_some_and(|store| store.ownership != Ownership::Foreign)
 }
 

@@ -118,6 +118,22 @@ fn remote_records_do_not_return_unasked_after_a_new_cluster_has_compacted_the_to
 }
 
 #[test]
+fn a_leader_reports_outdated_records_before_the_gap_that_a_new_cluster_has_left() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+    cluster.stop(1);
+    bootstrap_again(&mut cluster);
+    wait_for_output(&cluster, 1, &prepare_untiered_adoption(&cluster), 0, "");
+    topic.wait_for_start(topic.tail());
+    trim(&cluster, JOBS, topic.tail() + 5);
+
+    return_to_backup(&mut cluster, &backup);
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
+}
+
+#[test]
 fn an_upload_adopts_no_list_that_a_new_cluster_has_outdated() {
     let store = Store::new();
     let mut cluster = store.start_node(&[CLUSTER_ID]);
