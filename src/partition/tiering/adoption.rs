@@ -70,16 +70,10 @@ pub(crate) fn find_missed_deletion(partition: &Partition) -> Option<Offset> {
     (start > current_start).then_some(start)
 }
 
-/// Fails if `log` would serve records that may have been removed since, unless an operator has accepted that (T6).
-/// Dropping them needs a decision too, because the removal may have been the result of restoring a wrong backup.
-fn check_not_outdated(
-    key: PartitionKey,
-    log: RemoteLog,
-    saved_start: SavedStart,
-    is_accepted: bool,
-) -> Result<(), RemoteError> {
-    let outdated = log.version.filter(|version| log.has_records() && saved_start.outdates(*version));
-    let Some(version) = outdated else { return Ok(()) };
+/// Returns the reason to wait if `log` would serve records that may have been removed since, unless an operator has
+/// accepted that (T6). Dropping them needs a decision too, because a wrong backup may have caused their removal.
+fn describe_outdated(key: PartitionKey, log: RemoteLog, saved_start: SavedStart, is_accepted: bool) -> Option<String> {
+    let version = log.version.filter(|version| log.has_records() && saved_start.outdates(*version))?;
     let list = object_key(key, version, ObjectKind::List);
 
     // An acceptance applies to all partitions, so the operator may have meant another one.
@@ -90,13 +84,13 @@ fn check_not_outdated(
             "accepted remote records from before a compaction or another cluster's use of the topic, so deleted \
              records and keys can be readable again"
         );
-        return Ok(());
+        return None;
     }
-    Err(RemoteError::Undecided(format!(
+    Some(format!(
         "the topic was compacted, or another cluster has had its disks, after {list} was written, so the list can have \
          deleted records and values whose tombstones are gone; to give them up, move the topic's .list objects from \
          before then out of the store; then, or to keep them, run `dohle remote claim --adopt-uploads`"
-    )))
+    ))
 }
 
 /// Compares a recovered remote log with the store. Fails and locks like [`find_adoptable_list`].
@@ -114,37 +108,40 @@ pub(crate) async fn find_recovered_list(
     let stored_end = newer.as_ref().map(|(_, segments)| segments.end).or(listed_end);
     let known_start = history.known_start(newer.as_ref().map_or(&[][..], |(list, _)| &list.epochs));
 
-    let found = match (newer, history.start_without_list().filter(|_| listed_end.is_none())) {
-        (None, Some(start)) => RecoveredList::Deleted { start },
-        (None, None) => {
-            check_not_outdated(key, history.remote.unwrap_or_default(), history.saved_start, is_accepted)?;
-            RecoveredList::Unchanged
-        }
+    // `served` is the remote log whose records clients could read once the recovery has ended.
+    let (found, served) = match (newer, history.start_without_list().filter(|_| listed_end.is_none())) {
+        (None, Some(start)) => (RecoveredList::Deleted { start }, None),
+        (None, None) => (RecoveredList::Unchanged, history.remote),
         // This leader's records would follow ones of a later epoch.
-        (Some((list, _)), _) if list.leader_epoch >= leader_epoch => RecoveredList::LaterEpoch(list.leader_epoch),
+        (Some((list, _)), _) if list.leader_epoch >= leader_epoch => {
+            (RecoveredList::LaterEpoch(list.leader_epoch), None)
+        }
         (Some((list, segments)), _) => {
             let version = list.version;
             let start = list.start.max(known_start);
             let uploaded = RemoteLog { start, version: Some(version), segments: Some(segments), ..Default::default() };
             if read_replica(partition, move |replica| replica.is_compacted_copy_of(uploaded)).await? {
-                RecoveredList::Ignored
+                (RecoveredList::Ignored, None)
             } else {
-                check_not_outdated(key, uploaded, history.saved_start, is_accepted)?;
-                RecoveredList::Newer { version, segments, start }
+                (RecoveredList::Newer { version, segments, start }, Some(uploaded))
             }
         }
     };
+    let outdated = served.and_then(|log| describe_outdated(key, log, history.saved_start, is_accepted));
 
-    // A bucket that is still being copied looks the same as one whose objects were deleted (T6). This check comes last,
-    // because its advice would also accept an outdated list.
-    if let Some(Range { start, end }) = history.find_missing_records(known_start, stored_end).filter(|_| !is_accepted) {
-        return Err(RemoteError::Undecided(format!(
+    // A bucket that is still being copied looks the same as one whose objects were deleted (T6).
+    let missing = history.find_missing_records(known_start, stored_end).filter(|_| !is_accepted);
+    let missing = missing.map(|Range { start, end }| {
+        format!(
             "no .list object in the store has the records from offset {start} to {end}, and nothing shows that this \
              cluster has deleted them; put the objects back, or run `dohle remote claim --adopt-uploads` if they are \
              gone for good"
-        )));
-    }
-    Ok(found)
+        )
+    });
+
+    // One command ends both waits, so the operator must see both reasons before running it.
+    let reasons: Vec<String> = outdated.into_iter().chain(missing).collect();
+    if reasons.is_empty() { Ok(found) } else { Err(RemoteError::Undecided(reasons.join("; also, "))) }
 }
 
 /// Returns the newest segment list in the store that is newer than the partition's remote log, and whose records no
@@ -678,7 +675,7 @@ mod tests {
         ] {
             let log = RemoteLog { start: Offset(start), version: Some(list().version), segments, ..RemoteLog::UNKNOWN };
             let saved_start = SavedStart::NONE.outdating(MetadataIndex(outdated_before));
-            assert_eq!(check_not_outdated(KEY, log, saved_start, is_accepted).is_err(), must_wait, "{case}");
+            assert_eq!(describe_outdated(KEY, log, saved_start, is_accepted).is_some(), must_wait, "{case}");
         }
     }
 

@@ -118,7 +118,7 @@ fn remote_records_do_not_return_unasked_after_a_new_cluster_has_compacted_the_to
 }
 
 #[test]
-fn a_leader_reports_outdated_records_before_the_gap_that_a_new_cluster_has_left() {
+fn a_leader_reports_both_the_outdated_records_and_the_gap_that_a_new_cluster_has_left() {
     let store = Store::new();
     let mut cluster = store.start_node(&[CLUSTER_ID]);
     let topic = Topic::create_tiered(&cluster, 3);
@@ -131,6 +131,7 @@ fn a_leader_reports_outdated_records_before_the_gap_that_a_new_cluster_has_left(
 
     return_to_backup(&mut cluster, &backup);
     wait_for_adoption_request(&cluster, IS_OUTDATED);
+    wait_for_adoption_request(&cluster, "has the records from offset 20 to 25");
 }
 
 #[test]
