@@ -34,6 +34,10 @@ fn lose_commit(cluster: &mut Cluster) -> i64 {
     let after_upload = cluster.partition_dir(1, "payments-0").join("00000000000000000001.log");
     let local = cluster.partition_dir(1, "payments-1").join("00000000000000000000.log");
     let without_marker = fs::read(&local).unwrap();
+
+    // A later checkpoint can record that a marker was flushed, and its loss would then count as damage to the disk.
+    let checkpoint = cluster.partition_dir(1, "payments-0").with_file_name("checkpoint");
+    let before_markers = fs::read(&checkpoint).unwrap();
     producer.commit_transaction(TIMEOUT).unwrap();
     Topic::new(cluster, PAYMENTS).wait_for_offset(LATEST_TIERED, 0);
 
@@ -48,6 +52,7 @@ fn lose_commit(cluster: &mut Cluster) -> i64 {
     cluster.kill(1);
     fs::write(after_upload, "").unwrap();
     fs::write(local, without_marker).unwrap();
+    fs::write(checkpoint, before_markers).unwrap();
     cluster.restart(1);
     aborted["producer_id"].as_i64().unwrap()
 }
