@@ -455,7 +455,17 @@ impl Partitions {
         let settings = *settings.get_or_init(|| TopicSettings::resolve(key.0, image, me, &self.node));
         let context = &self.context;
         let may_rebuild = self.may_rebuild(assigned);
-        let request = OpenRequest { context, topic, index: key.1, assigned, settings, disk, may_rebuild };
+        let may_have_remote_records = image.may_have_remote_records(key);
+        let request = OpenRequest {
+            context,
+            topic,
+            index: key.1,
+            assigned,
+            may_have_remote_records,
+            settings,
+            disk,
+            may_rebuild,
+        };
         let opened = self.log_dirs.open_log(&request);
         if let Ok(OpenOutcome::Opened(partition)) = &opened {
             partition.set_topic_owner(&image.owners().of(&ConfigScope::Topic(key.0)));

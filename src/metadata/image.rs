@@ -113,6 +113,11 @@ impl Image {
         &self.restorable
     }
 
+    /// Returns a topic that exists, or that is deleted and can still be restored.
+    pub(crate) fn topic_or_restorable(&self, id: TopicId) -> Option<&Topic> {
+        self.topics().get(id).or_else(|| self.restorable.get(id).map(|deleted| &*deleted.topic))
+    }
+
     pub(crate) fn past_names(&self) -> &PastNames {
         &self.past_names
     }
@@ -177,6 +182,11 @@ impl Image {
         self.configs.is_tiering_enabled(topic) || self.remote.logs_of(topic).any(|(_, log)| is_live(log))
     }
 
+    /// Returns whether the store may have records of a partition, including ones that a leader has yet to look for.
+    pub(crate) fn may_have_remote_records(&self, (topic, index): (TopicId, PartitionIndex)) -> bool {
+        self.configs.is_tiering_enabled(topic) || self.remote.live_log(topic, index).is_some()
+    }
+
     /// Returns a placeholder for each partition from `first` on that has no live remote log, in case lost metadata has
     /// committed one. Without it, consumers of the uploaded records would reset their offsets.
     pub(crate) fn unknown_remote_logs(
@@ -205,8 +215,7 @@ impl Image {
 
     /// Returns whether lost metadata may have had a later start of a partition, which only the brokers still know.
     pub(crate) fn may_lack_start(&self, (topic, index): (TopicId, PartitionIndex)) -> bool {
-        let deleted = || self.restorable().get(topic).map(|deleted| &*deleted.topic);
-        match self.topics().get(topic).or_else(deleted).and_then(|found| found.partition(index)) {
+        match self.topic_or_restorable(topic).and_then(|found| found.partition(index)) {
             Some(partition) => {
                 // A leader saves the start before it ends the recovery. A log without a version has ordered no
                 // deletion, so the store may keep the records for the next recovery.

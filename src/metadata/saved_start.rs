@@ -74,7 +74,7 @@ impl SavedStart {
     /// Returns the later start and the later index, which different replicas may have saved.
     pub(crate) fn merge(self, other: Self) -> Self {
         let later = std::cmp::max_by_key(self, other, |start| (start.leader_epoch, start.offset, start.tiering));
-        later.outdating(self.outdated_before.max(other.outdated_before))
+        Self { outdated_before: self.outdated_before.max(other.outdated_before), ..later }
     }
 
     /// Returns this start with the segment lists from before `index` outdated too.
@@ -89,6 +89,11 @@ impl SavedStart {
 
     pub(crate) fn is_tiered(self) -> bool {
         self.tiering == TieringPhase::Active
+    }
+
+    /// Returns whether another cluster may have used the log, and no recovery has taken that into account yet.
+    pub(crate) fn needs_recovery(self) -> bool {
+        self.outdated_before == UNTIL_NEXT_RECOVERY
     }
 
     /// Returns whether the segment list of this version can have records that have been removed from the log since.

@@ -120,6 +120,13 @@ pub fn delete_metadata(cluster: &Cluster, id: usize) {
     ["node.toml", "session.toml", "hard_state"].iter().for_each(|it| fs::remove_file(directory.join(it)).unwrap());
 }
 
+/// Starts a new cluster with the same id on the disk of the stopped node 1, so that all of its logs become strays.
+pub fn bootstrap_again(cluster: &mut Cluster) {
+    delete_metadata(cluster, 1);
+    cluster.set_only_seed(1);
+    cluster.restart(1);
+}
+
 #[test]
 fn replicas_survive_the_loss_of_all_metadata_and_can_be_adopted_or_purged() {
     let mut cluster = Cluster::start(3, &[CLUSTER_ID]);

@@ -160,7 +160,7 @@ impl State {
         let mut state = Self::default();
         for (id, index, log) in image.remote().logs().filter(|(_, _, log)| !log.is_removed) {
             let topic = if selected.is_empty() {
-                image.topics().get(id).or_else(|| image.restorable().get(id).map(|deleted| &*deleted.topic))
+                image.topic_or_restorable(id)
             } else {
                 image.topics().get(id).filter(|topic| selected.contains(&*topic.name))
             };

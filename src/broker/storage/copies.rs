@@ -20,7 +20,7 @@ pub(crate) type PartitionKey = (TopicId, PartitionIndex);
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Assignment<'a> {
     /// The broker has a replica. `is_being_added` is set until a replica that a reassignment adds has caught up.
-    Here { partition: &'a Partition, is_being_added: bool },
+    Here { partition: &'a Partition, is_being_added: bool, may_have_remote_records: bool },
     /// The partition exists or can be restored, and the broker has no replica of it.
     Elsewhere(&'a Partition),
     /// The broker has a replica, but the topic is deleted. It can still be restored.
@@ -41,7 +41,11 @@ impl<'a> Assignment<'a> {
         match image.topics().get(topic).or(deleted).and_then(|topic| topic.partition(index)) {
             Some(partition) if partition.position(me).is_none() => Self::Elsewhere(partition),
             Some(_) if deleted.is_some() => Self::Deleted,
-            Some(partition) => Self::Here { partition, is_being_added: partition.is_copying_to(me) },
+            Some(partition) => Self::Here {
+                partition,
+                is_being_added: partition.is_copying_to(me),
+                may_have_remote_records: image.may_have_remote_records((topic, index)),
+            },
             None if image.topics().was_deleted(topic) => Self::Purged,
             None => Self::Unknown,
         }
@@ -68,6 +72,8 @@ pub(crate) struct CopyInfo {
     pub access: Access,
     /// Whether the copy was set aside or comes from another cluster. The metadata may then describe another history.
     pub is_detached: bool,
+    /// Whether another cluster was the last to use the copy, and no recovery has taken that into account yet.
+    pub needs_recovery: bool,
     /// Whether the copy is the source of a move whose target has been flushed.
     pub is_superseded: bool,
     pub state: LogState,
@@ -108,9 +114,17 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
         }
     };
     let mut dispositions: Vec<Disposition> = copies.iter().map(disposition).collect();
-    let Assignment::Here { partition, is_being_added } = assignment else { return dispositions };
+    let Assignment::Here { partition, is_being_added, may_have_remote_records } = assignment else {
+        return dispositions;
+    };
 
-    let is_candidate = |copy: &CopyInfo| has_files(copy) && may_use(copy, partition, is_being_added, recovery);
+    // Another cluster may have trimmed or compacted its copy, and this cluster's remote records would undo that. Only
+    // the first leader after a recovery lets an operator decide about them (T6).
+    let must_wait =
+        |copy: &CopyInfo| copy.needs_recovery && may_have_remote_records && !partition.state.awaits_recovery;
+    let is_candidate =
+        |copy: &CopyInfo| has_files(copy) && !must_wait(copy) && may_use(copy, partition, is_being_added, recovery);
+
     // A copy that may not be used is from another history, so its generation says nothing about this one.
     let generations = || copies.iter().filter(|it| !has_files(it) || is_candidate(it)).map(|copy| copy.generation);
     let newest = generations().max();

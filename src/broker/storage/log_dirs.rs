@@ -37,7 +37,7 @@ use crate::base::world::World;
 use crate::log::{DirMeta, DiskStats, EndEstimate, LastShutdown, LogError};
 use crate::metadata::Image;
 use crate::metadata::nodes::Strays;
-use crate::metadata::saved_start::{SavedStart, SavedStarts, UNTIL_NEXT_RECOVERY};
+use crate::metadata::saved_start::{SavedStart, SavedStarts};
 use crate::partition::{Partition, PartitionError};
 pub use catalog::DiskIndex;
 use catalog::{Catalog, CopyId, Entry, Place, SavedOffsets, User};
@@ -226,7 +226,7 @@ impl LogDirs {
         key: PartitionKey,
         assignment: Assignment<'_>,
     ) -> Vec<(CopyId, Disposition)> {
-        let (ids, infos): (Vec<_>, Vec<_>) = catalog.of(key).map(|(id, entry)| (id, self.info_of(entry))).unzip();
+        let (ids, infos) = self.describe_copies(catalog, key);
         let dispositions = copies::classify(&infos, assignment, self.recovery);
         for ((id, info), disposition) in ids.iter().zip(&infos).zip(&dispositions) {
             if let Disposition::Live { at_most } = *disposition
@@ -238,22 +238,39 @@ impl LogDirs {
         ids.into_iter().zip(dispositions).collect()
     }
 
-    fn info_of(&self, entry: &Entry) -> CopyInfo {
-        let access = match entry.user {
+    /// Returns the copies of a partition, and what `copies::classify` must know about each.
+    fn describe_copies(&self, catalog: &Catalog, key: PartitionKey) -> (Vec<CopyId>, Vec<CopyInfo>) {
+        let describe = |entry: &Entry| CopyInfo {
+            generation: entry.manifest.generation,
+            created_in: entry.manifest.leader_epoch,
+            access: self.access_of(entry),
+            is_detached: self.is_detached(entry),
+            needs_recovery: self.needs_recovery(catalog, entry),
+            is_superseded: entry.is_superseded,
+            state: entry.state,
+            end: entry.end,
+        };
+        catalog.of(key).map(|(id, entry)| (id, describe(entry))).unzip()
+    }
+
+    fn access_of(&self, entry: &Entry) -> Access {
+        match entry.user {
             _ if entry.place == Place::Gone => Access::Gone,
             _ if !self.dirs[entry.disk].is_usable() => Access::Unreadable,
             User::Opener | User::Replica(_) => Access::Open,
             User::None | User::Mover => Access::Closed,
-        };
-        CopyInfo {
-            generation: entry.manifest.generation,
-            created_in: entry.manifest.leader_epoch,
-            access,
-            is_detached: entry.origin.map_or(entry.place == Place::Stray, |origin| origin != self.bootstrap),
-            is_superseded: entry.is_superseded,
-            state: entry.state,
-            end: entry.end,
         }
+    }
+
+    fn is_detached(&self, entry: &Entry) -> bool {
+        entry.origin.map_or(entry.place == Place::Stray, |origin| origin != self.bootstrap)
+    }
+
+    /// Returns whether another cluster was the last to use a copy, and no recovery has taken that into account yet.
+    fn needs_recovery(&self, catalog: &Catalog, entry: &Entry) -> bool {
+        let mut origins = entry.origin.into_iter().chain(entry.start_origin);
+        origins.any(|origin| origin != self.bootstrap)
+            && catalog.recalled_start(entry.key(), self.bootstrap).needs_recovery()
     }
 
     pub(crate) fn dirs(&self) -> &[Dir] {
@@ -377,9 +394,9 @@ impl LogDirs {
             if origin != self.bootstrap {
                 return Some(start);
             }
-            if start.outdated_before == UNTIL_NEXT_RECOVERY {
+            if start.needs_recovery() {
                 // A report reaches no leader once the partition has had its election.
-                let partition = image.topics().get(key.0).and_then(|topic| topic.partition(key.1));
+                let partition = image.topic_or_restorable(key.0).and_then(|topic| topic.partition(key.1));
                 if partition.is_some_and(|partition| !partition.state.awaits_recovery) {
                     return Some(start);
                 }
@@ -396,7 +413,7 @@ impl LogDirs {
             self.catalog().set_recalled_starts(Arc::clone(&recalled));
         }
         let own = recalled.iter().filter(|((_, origin), _)| *origin == self.bootstrap);
-        let needed = own.filter(|(_, start)| start.outdated_before != UNTIL_NEXT_RECOVERY);
+        let needed = own.filter(|(_, start)| !start.needs_recovery());
         needed.map(|((key, _), start)| (*key, *start)).collect()
     }
 
@@ -406,7 +423,7 @@ impl LogDirs {
         let is_being_emptied = partition.is_being_emptied();
         let catalog = self.catalog();
         let Some((id, entry)) = catalog.used_by(partition) else { return LogState::Unreadable };
-        let has_unreadable_copy = catalog.of(id.0).any(|(_, other)| self.info_of(other).access == Access::Unreadable);
+        let has_unreadable_copy = catalog.of(id.0).any(|(_, other)| self.access_of(other) == Access::Unreadable);
         let may_have_unreadable_copy = has_unreadable_copy || self.dirs.iter().any(|dir| dir.is_unscanned);
         let state = if is_being_emptied { LogState::Missing } else { entry.state };
         // A log that replaces one on a failed disk says nothing about the old one, until it has rejoined the ISR.

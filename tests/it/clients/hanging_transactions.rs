@@ -28,7 +28,7 @@ use super::create_topic;
 use super::transactions::{
     TxnProducer, begin_with, payload_counts, produce_numbers, read_committed_through, send, txn_producer,
 };
-use crate::accidents::{CLUSTER_ID, adopt_from_clone, delete_metadata};
+use crate::accidents::{CLUSTER_ID, adopt_from_clone, bootstrap_again};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at, wait_for_output};
 use crate::kafka_api::wire::{WireClient, now, produce_request};
@@ -150,13 +150,6 @@ fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one_in_the_same_
         assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), expected);
         assert_eq!(cluster.wait_for_event(1, "transaction.hanging_ended")["outcome"], "abort");
     }
-}
-
-/// Starts a stopped node without its metadata, so that all of its logs become strays.
-fn bootstrap_again(cluster: &mut Cluster) {
-    delete_metadata(cluster, 1);
-    cluster.set_only_seed(1);
-    cluster.restart(1);
 }
 
 fn adopt(cluster: &Cluster, topic: &str) {

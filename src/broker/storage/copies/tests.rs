@@ -20,6 +20,14 @@ fn partition(unclean_epoch: Option<LeaderEpoch>) -> Partition {
     Partition { replicas: [NodeId(1), NodeId(2)].into(), state }
 }
 
+fn here(partition: &Partition) -> Assignment<'_> {
+    Assignment::Here { partition, is_being_added: false, may_have_remote_records: false }
+}
+
+fn being_added(partition: &Partition) -> Assignment<'_> {
+    Assignment::Here { partition, is_being_added: true, may_have_remote_records: false }
+}
+
 fn generation(run: i64) -> Generation {
     Generation { run: BrokerEpoch(run), sequence: 1 }
 }
@@ -34,8 +42,16 @@ fn end(epoch: i32, offset: i64) -> Option<EndEstimate> {
 
 /// Returns a closed and intact copy that was created in the broker's run number `run`.
 fn intact(run: i64, end: Option<EndEstimate>) -> CopyInfo {
-    let (created_in, access, state) = (LeaderEpoch(0), Access::Closed, LogState::Intact);
-    CopyInfo { generation: generation(run), created_in, access, is_detached: false, is_superseded: false, state, end }
+    CopyInfo {
+        generation: generation(run),
+        created_in: LeaderEpoch(0),
+        access: Access::Closed,
+        is_detached: false,
+        needs_recovery: false,
+        is_superseded: false,
+        state: LogState::Intact,
+        end,
+    }
 }
 
 fn truncated(run: i64, end: Option<EndEstimate>) -> CopyInfo {
@@ -85,7 +101,7 @@ fn an_assigned_replica_uses_its_best_copy() {
         ("a stray from the current epoch", &[detached(intact(1, end(5, 10)))], &[Kept]),
         ("a stray that could not be read", &[detached(intact(1, None))], &[Kept]),
     ];
-    check(Assignment::Here { partition: &partition(None), is_being_added: false }, NO_RECOVERY, cases);
+    check(here(&partition(None)), NO_RECOVERY, cases);
 }
 
 #[test]
@@ -94,7 +110,19 @@ fn a_replica_that_is_being_added_leaves_a_stray_with_other_records_alone() {
         ("the stray missed the unclean election", &[detached(intact(1, end(2, 10)))], &[Kept]),
         ("the stray followed the new leader", &[detached(intact(1, end(4, 10)))], &[LIVE]),
     ];
-    check(Assignment::Here { partition: &partition(Some(LeaderEpoch(4))), is_being_added: true }, NO_RECOVERY, cases);
+    check(being_added(&partition(Some(LeaderEpoch(4)))), NO_RECOVERY, cases);
+}
+
+#[test]
+fn a_tiered_log_that_another_cluster_has_used_returns_only_in_a_recovery() {
+    let used = CopyInfo { needs_recovery: true, ..detached(intact(1, end(2, 10))) };
+    let cases = [(true, false, Kept), (true, true, LIVE), (false, false, LIVE)];
+    for (may_have_remote_records, awaits_recovery, expected) in cases {
+        let mut partition = partition(None);
+        partition.state.awaits_recovery = awaits_recovery;
+        let assignment = Assignment::Here { partition: &partition, is_being_added: false, may_have_remote_records };
+        assert_eq!(classify(&[used], assignment, NO_RECOVERY), [expected]);
+    }
 }
 
 #[test]
@@ -136,14 +164,14 @@ fn a_copy_is_kept_if_damage_may_hide_records_that_only_it_has() {
         ("a tie in the other order", &[long, damaged], &[LIVE, Replaced]),
         ("the longer one may be shorter", &[short, or_less(long, at(2, 5))], &[Replaced, LIVE]),
     ];
-    check(Assignment::Here { partition: &partition(None), is_being_added: false }, NO_RECOVERY, after_move);
+    check(here(&partition(None)), NO_RECOVERY, after_move);
 
     let single = Partition { replicas: [NodeId(1)].into(), ..partition(None) };
     let without_other_replicas: &[Case<'_>] = &[
         ("an interrupted move", &[short, long], &[Replaced, LIVE]),
         ("a finished move", &[CopyInfo { is_superseded: true, ..short }, long], &[Garbage, LIVE]),
     ];
-    check(Assignment::Here { partition: &single, is_being_added: false }, NO_RECOVERY, without_other_replicas);
+    check(here(&single), NO_RECOVERY, without_other_replicas);
 
     let empty = intact(1, end(2, 0));
     let current = intact(1, end(4, 10));
@@ -187,8 +215,8 @@ fn invariants_hold_for_all_combinations_of_one_and_two_copies() {
     for (partition, recovery) in
         [(&ordinary, NO_RECOVERY), (&after_unclean_election, NO_RECOVERY), (&ordinary, RECOVERY)]
     {
-        situations.push((Assignment::Here { partition, is_being_added: false }, recovery));
-        situations.push((Assignment::Here { partition, is_being_added: true }, recovery));
+        situations.push((here(partition), recovery));
+        situations.push((being_added(partition), recovery));
         situations.push((Assignment::Elsewhere(partition), recovery));
     }
 

@@ -261,6 +261,10 @@ impl Catalog {
         Arc::clone(&self.recalled_starts)
     }
 
+    pub fn recalled_start(&self, key: PartitionKey, origin: BootstrapId) -> SavedStart {
+        self.recalled_starts.get(&(key, origin)).copied().unwrap_or(SavedStart::NONE)
+    }
+
     pub fn set_recalled_starts(&mut self, starts: Arc<RecalledStarts>) {
         self.recalled_starts = starts;
         self.dirty.fill(true);

@@ -142,7 +142,7 @@ impl LogDirs {
     /// Returns the disposition of one copy. Unlike `classify`, it changes nothing, so `image` need not be the latest.
     fn find_disposition(&self, catalog: &Catalog, copy: CopyId, image: &Image) -> Disposition {
         let key = copy.0;
-        let (ids, infos): (Vec<_>, Vec<_>) = catalog.of(key).map(|(id, entry)| (id, self.info_of(entry))).unzip();
+        let (ids, infos) = self.describe_copies(catalog, key);
         let dispositions = copies::classify(&infos, Assignment::of(image, key, self.me), self.recovery);
         let found = ids.into_iter().zip(dispositions).find(|(id, _)| *id == copy);
         found.map_or(Disposition::Kept, |(_, disposition)| disposition)

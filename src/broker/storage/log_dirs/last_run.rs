@@ -19,13 +19,12 @@ use super::LogDirs;
 use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place};
 use super::checkpoint::RunStamp;
 use crate::base::disk::{Disk, OpenMode};
-use crate::base::ids::{BrokerEpoch, LogState, MetadataIndex, NodeId, TopicId};
+use crate::base::ids::{BrokerEpoch, LogState, MetadataIndex, NodeId};
 use crate::base::limits::MAX_LOGGED_PARTITIONS;
 use crate::base::mutants::Mutant;
 use crate::broker::storage::copies::Assignment;
 use crate::log::{LastShutdown, LogError, Manifest};
 use crate::metadata::nodes::{BootKind, Node};
-use crate::metadata::topics::Topic;
 use crate::metadata::{Image, StateHash};
 
 /// The file in the data directory that tells the next start how this run ended.
@@ -161,7 +160,7 @@ impl LogDirs {
     fn report_late_starts(&self, image: &Image) {
         let recalled = self.catalog().recalled_starts();
         for (&((id, index), _), start) in recalled.iter().filter(|((_, origin), _)| *origin == self.bootstrap) {
-            if let Some(topic) = find_topic(image, id)
+            if let Some(topic) = image.topic_or_restorable(id)
                 && topic.partition(index).is_some_and(|partition| !partition.state.awaits_recovery)
                 && image.remote().log(id, index).unwrap_or_default().lacks_deletion(*start)
             {
@@ -184,7 +183,7 @@ impl LogDirs {
         let ids: Vec<CopyId> = catalog.iter().map(|(id, _)| id).collect();
         for id in &ids {
             let (topic, index) = id.0;
-            let partition = find_topic(image, topic).and_then(|topic| topic.partition(index));
+            let partition = image.topic_or_restorable(topic).and_then(|topic| topic.partition(index));
             let is_synced = sees_all_copies && partition.is_some_and(|it| it.is_in(self.me, it.state.flushed));
             catalog.update(*id, |entry| {
                 let is_outdated = is_node_outdated || self.dirs[entry.disk].is_outdated;
@@ -358,10 +357,6 @@ impl LogDirs {
     }
 }
 
-fn find_topic(image: &Image, id: TopicId) -> Option<&Topic> {
-    image.topics().get(id).or_else(|| image.restorable().get(id).map(|it| &*it.topic))
-}
-
 pub(super) fn log_open_failure(dir: &Path, error: &LogError) {
     error!(
         event = "log_dir.open_failed",
@@ -374,7 +369,7 @@ pub(super) fn log_open_failure(dir: &Path, error: &LogError) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::PartitionIndex;
+    use crate::base::ids::{PartitionIndex, TopicId};
     use LastShutdown::{CleanStop, Crash, MissedSync};
     use LogState::{Intact, MaybeTruncated, Missing, Truncated};
 

@@ -25,6 +25,7 @@ pub struct OpenRequest<'a> {
     pub topic: &'a Topic,
     pub index: PartitionIndex,
     pub assigned: &'a Assigned,
+    pub may_have_remote_records: bool,
     pub settings: TopicSettings,
     /// The only disk that the caller may wait for, or `None` for any disk.
     pub disk: Option<DiskIndex>,
@@ -58,7 +59,11 @@ impl LogDirs {
     /// Opens or creates a replica's log. The partition must have been settled. Blocks on disk I/O.
     pub fn open_log(&self, request: &OpenRequest<'_>) -> Result<OpenOutcome, OpenError> {
         let key = (request.topic.id, request.index);
-        let is_being_added = request.assigned.is_copying_to(self.me);
+        let assignment = Assignment::Here {
+            partition: request.assigned,
+            is_being_added: request.assigned.is_copying_to(self.me),
+            may_have_remote_records: request.may_have_remote_records,
+        };
 
         // Choose the copy and claim it under one lock, so that nothing moves, deletes or opens it in between. The lock
         // is released before any disk call.
@@ -66,24 +71,24 @@ impl LogDirs {
         if catalog.of(key).any(|(_, entry)| !entry.is_free()) {
             return Ok(OpenOutcome::InUse);
         }
-        let dispositions =
-            self.classify(&mut catalog, key, Assignment::Here { partition: request.assigned, is_being_added });
+        let dispositions = self.classify(&mut catalog, key, assignment);
         let live = dispositions.into_iter().find(|(_, disposition)| matches!(disposition, Disposition::Live { .. }));
-        let Some((id, entry)) = live.and_then(|(id, _)| Some((id, catalog.get(id)?.clone()))) else {
+        let chosen = live.map(|(id, _)| id).or_else(|| self.find_abandoned(&catalog, request));
+        let Some((id, entry)) = chosen.and_then(|id| Some((id, catalog.get(id)?.clone()))) else {
             return self.create(catalog, request);
         };
         if request.disk.is_some_and(|disk| disk != entry.disk) {
             return Ok(OpenOutcome::OnDisk(entry.disk));
         }
-        if !entry.is_ready_as(&request.topic.name) {
+        if live.is_some() && !entry.is_ready_as(&request.topic.name) {
             return Err(OpenError::Delayed("the log could not be moved back into its log directory yet".to_owned()));
         }
         catalog.update(id, |entry| entry.user = User::Opener);
         drop(catalog);
 
-        // A damaged log is archived instead of deleted, because it may hold records that no other replica has. Its
-        // entry stays as evidence of the loss, so the second call creates a log that starts as `Missing`.
-        if request.may_rebuild && self.can_replace(&entry) {
+        // A damaged or abandoned log is archived instead of deleted, because it may hold records that no other replica
+        // has. Its entry stays as evidence of the loss, so the second call creates a log that starts as `Missing`.
+        if live.is_none() || request.may_rebuild && self.can_replace(&entry) {
             let archived = self.archive(&entry);
             self.catalog().update(id, |entry| {
                 entry.user = User::None;
@@ -96,6 +101,17 @@ impl LogDirs {
         }
 
         self.open_existing(id, &entry, request).map(OpenOutcome::Opened)
+    }
+
+    /// Returns another cluster's copy that waits for a recovery, although the partition has gone on with a leader.
+    /// It must not remain a stray, because a later recovery could prefer it to the log that replaces it.
+    fn find_abandoned(&self, catalog: &Catalog, request: &OpenRequest<'_>) -> Option<CopyId> {
+        if !request.may_rebuild || !request.may_have_remote_records {
+            return None;
+        }
+        let mut closed =
+            catalog.of((request.topic.id, request.index)).filter(|(_, it)| self.access_of(it) == Access::Closed);
+        closed.find(|(_, entry)| self.needs_recovery(catalog, entry)).map(|(id, _)| id)
     }
 
     /// Returns whether a copy is damaged and there is room to rebuild it. A copy that is itself an unfinished rebuild
@@ -303,7 +319,7 @@ impl LogDirs {
         for (_, entry) in catalog.of((request.topic.id, request.index)) {
             let dir = &self.dirs[entry.disk];
             let is_empty = entry.end.is_some_and(|end| end.is_certainly_empty());
-            match self.info_of(entry).access {
+            match self.access_of(entry) {
                 // The size of a log on a disk that failed before this start is unknown, so it might fill another disk.
                 Access::Unreadable if !request.may_rebuild || entry.bytes.is_none() => {
                     let path = dir.path.display();

@@ -20,8 +20,9 @@ use tracing::warn;
 use super::catalog::{Catalog, DiskIndex, Entry, Place, RecalledStarts, SavedOffsets};
 use super::checkpoint::{self, RunStamp};
 use super::dir::Dir;
-use crate::base::ids::{BootstrapId, DirectoryId, LogState, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{BootstrapId, DirectoryId, LeaderEpoch, LogState, Offset, PartitionIndex, TopicId};
 use crate::base::world::World;
+use crate::broker::storage::copies::PartitionKey;
 use crate::log::{
     DirMeta, FoundManifest, Generation, LastShutdown, LogDir, LogError, Manifest, Occupant, PartitionDirEntry,
     TxnIndexCount,
@@ -161,19 +162,29 @@ pub(super) fn build_catalog(world: &World, dirs: &[Dir], disks: &mut [DiskConten
 /// Returns the latest starts in all lines of all checkpoints.
 fn recall_starts(disks: &[DiskContents], bootstrap: BootstrapId) -> RecalledStarts {
     let mut starts = RecalledStarts::new();
-    for contents in disks {
-        let start_of = |entry: &Entry| ((entry.key(), entry.start_origin.unwrap_or(bootstrap)), entry.offsets.start);
-        let of_copies = contents.saved.iter().map(start_of);
-
-        // A copy gives up this cluster's start when another cluster adopts it, and nothing records what that cluster
-        // then deletes or compacts. Every segment list so far may therefore be outdated (T6).
-        let others = contents.starts_without_copy.iter().map(|(&(key, origin), &start)| {
-            let has_returned = origin == bootstrap && contents.other_bootstrap.is_some();
-            ((key, origin), if has_returned { start.outdating(UNTIL_NEXT_RECOVERY) } else { start })
-        });
-        for (key, start) in of_copies.chain(others).filter(|(_, start)| *start != SavedStart::NONE) {
-            let latest = starts.entry(key).or_insert(start);
+    let mut recall = |key: PartitionKey, origin: BootstrapId, start: SavedStart| {
+        if start != SavedStart::NONE {
+            let latest = starts.entry((key, origin)).or_insert(start);
             *latest = start.merge(*latest);
+        }
+    };
+    for contents in disks {
+        for entry in &contents.saved {
+            recall(entry.key(), entry.start_origin.unwrap_or(bootstrap), entry.offsets.start);
+        }
+        for (&(key, origin), &start) in &contents.starts_without_copy {
+            recall(key, origin, start);
+        }
+
+        // Nothing records what another cluster deletes or compacts, so every segment list so far may be outdated (T6).
+        // That cluster has had a log if the copy has its start, or if this cluster's start has lost its copy.
+        if contents.other_bootstrap.is_some() {
+            let taken = contents.saved.iter().filter(|it| it.start_origin.is_some_and(|origin| origin != bootstrap));
+            let lost = contents.starts_without_copy.keys().filter(|(_, origin)| *origin == bootstrap);
+            let outdated = SavedStart::after_tiering(LeaderEpoch(0), Offset(0)).outdating(UNTIL_NEXT_RECOVERY);
+            for key in taken.map(Entry::key).chain(lost.map(|(key, _)| *key)) {
+                recall(key, bootstrap, outdated);
+            }
         }
     }
     starts

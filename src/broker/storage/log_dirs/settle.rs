@@ -133,7 +133,7 @@ impl LogDirs {
         // Whether a copy may be deleted or used can depend on where its log ends. Read that first, because no disk call
         // may run under the catalog's lock.
         self.inspect_where(key, |entry| {
-            let is_in_place = matches!(assignment, Assignment::Here { .. }) && !self.info_of(entry).is_detached;
+            let is_in_place = matches!(assignment, Assignment::Here { .. }) && !self.is_detached(entry);
             entry.disk == disk && !is_in_place && !matches!(assignment, Assignment::Purged)
         });
 
@@ -149,11 +149,11 @@ impl LogDirs {
         for (id, disposition) in self.classify(&mut catalog, key, assignment) {
             let Some(entry) = catalog.get(id).filter(|entry| entry.is_free()) else { continue };
             let step = match disposition {
-                Disposition::Garbage if self.info_of(entry).access != Access::Closed => {
+                Disposition::Garbage if self.access_of(entry) != Access::Closed => {
                     catalog.remove(id);
                     continue;
                 }
-                _ if entry.disk != disk || self.info_of(entry).access != Access::Closed => continue,
+                _ if entry.disk != disk || self.access_of(entry) != Access::Closed => continue,
                 Disposition::Garbage => Step::Discard,
                 Disposition::Replaced => Step::Archive,
                 Disposition::Kept if entry.place == Place::Stray => continue,
@@ -328,13 +328,13 @@ impl LogDirs {
     pub(super) fn inspect_rivals(&self) {
         for key in self.keys(None) {
             let has_rivals = self.catalog().of(key).count() > 1;
-            self.inspect_where(key, |entry| has_rivals || self.info_of(entry).is_detached);
+            self.inspect_where(key, |entry| has_rivals || self.is_detached(entry));
         }
     }
 
     /// Reads the end and the size of each closed copy of a partition that `is_wanted` and has not been read yet.
     fn inspect_where(&self, key: PartitionKey, is_wanted: impl Fn(&Entry) -> bool) {
-        let is_unread = |entry: &Entry| entry.end.is_none() && self.info_of(entry).access == Access::Closed;
+        let is_unread = |entry: &Entry| entry.end.is_none() && self.access_of(entry) == Access::Closed;
         let unread: Vec<(CopyId, Entry)> = {
             let catalog = self.catalog();
             let wanted = catalog.of(key).filter(|(_, it)| it.is_free() && is_unread(it) && is_wanted(it));
@@ -391,7 +391,7 @@ impl LogDirs {
                 // be discarded must not count, or it would prevent the purges that do free space.
                 let is_about_to_be_freed = |it: &Entry| matches!(assignment, Assignment::Purged) && !it.is_undeletable;
                 let is_listed = |it: &Entry| disposition == Disposition::Kept || is_about_to_be_freed(it);
-                let is_kept = |it: &&Entry| is_listed(it) && it.is_free() && self.info_of(it).access == Access::Closed;
+                let is_kept = |it: &&Entry| is_listed(it) && it.is_free() && self.access_of(it) == Access::Closed;
                 let Some(entry) = catalog.get(id).filter(is_kept) else { continue };
                 let bytes = entry.bytes.unwrap_or(0);
                 if matches!(status, TopicStatus::Deleted { .. } | TopicStatus::Purged) {

@@ -7,21 +7,15 @@ use super::lost_metadata::{
     IS_OUTDATED, SWITCH_OFF, back_up, back_up_plain_topic, compact, force_election, prepare_untiered_adoption,
     restore_and_restart, tier, wait_for_stray, wait_until_active,
 };
+use super::replicas::{move_to, start_three_nodes_with};
 use super::store::Store;
 use super::topic::{EARLIEST, JOBS, Topic};
 use super::{claim, wait_for_adoption_request, wait_for_status};
-use crate::accidents::{CLUSTER_ID, delete_metadata};
+use crate::accidents::{CLUSTER_ID, bootstrap_again, delete_metadata};
 use crate::clients::mirroring::topics::trim;
 use crate::cluster::Cluster;
 use crate::health::{dohle, json_at, wait_for_output};
 use crate::process::poll_until;
-
-/// Starts a new cluster with the same id on the disk of a stopped node.
-fn bootstrap_again(cluster: &mut Cluster) {
-    delete_metadata(cluster, 1);
-    cluster.set_only_seed(1);
-    cluster.restart(1);
-}
 
 /// Replaces the new cluster with a backup of the first one.
 fn return_to_backup(cluster: &mut Cluster, backup: &str) {
@@ -135,6 +129,27 @@ fn a_leader_reports_both_the_outdated_records_and_the_gap_that_a_new_cluster_has
 }
 
 #[test]
+fn a_recovery_waits_for_a_decision_even_if_no_disk_remembers_the_old_cluster() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+    cluster.stop(1);
+    bootstrap_again(&mut cluster);
+    wait_for_output(&cluster, 1, &prepare_untiered_adoption(&cluster), 0, "");
+    topic.wait_for_start(topic.tail());
+
+    // The disk then looks like a new one to which the new cluster has copied the log.
+    cluster.stop(1);
+    fs::remove_file(cluster.partition_dir(1, "checkpoint")).unwrap();
+    cluster.restart(1);
+    topic.wait_for_start(topic.tail());
+
+    return_to_backup(&mut cluster, &backup);
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
+}
+
+#[test]
 fn an_upload_adopts_no_list_that_a_new_cluster_has_outdated() {
     let store = Store::new();
     let mut cluster = store.start_node(&[CLUSTER_ID]);
@@ -176,14 +191,9 @@ fn remote_records_do_not_return_unasked_after_a_new_cluster_has_purged_the_logs(
     wait_for_adoption_request(&cluster, IS_OUTDATED);
 }
 
-#[test]
-fn a_recovery_waits_for_a_decision_even_if_the_old_metadata_was_put_back_first() {
-    let store = Store::new();
-    let mut cluster = store.start_node(&[CLUSTER_ID]);
-    let mut topic = Topic::create_tiered(&cluster, 3);
-    let backup = back_up(&cluster, "backup");
+/// Lets a new cluster on node 1 adopt the topic and run `change`. Then puts the old metadata back without a recovery.
+fn put_metadata_back_after(cluster: &mut Cluster, change: impl FnOnce(&Cluster)) {
     cluster.stop(1);
-
     let data = cluster.data_directory(1);
     let aside = data.join("aside");
     fs::create_dir(&aside).unwrap();
@@ -195,19 +205,101 @@ fn a_recovery_waits_for_a_decision_even_if_the_old_metadata_was_put_back_first()
     move_metadata(&data, &aside);
     cluster.set_only_seed(1);
     cluster.restart(1);
-    wait_for_output(&cluster, 1, &prepare_untiered_adoption(&cluster), 0, "");
-    compact(&cluster, &mut topic);
+    wait_for_output(cluster, 1, &prepare_untiered_adoption(cluster), 0, "");
+    change(cluster);
     cluster.stop(1);
 
-    delete_metadata(&cluster, 1);
+    delete_metadata(cluster, 1);
     move_metadata(&aside, &data);
     cluster.restart(1);
-    cluster.wait_for_event(1, "remote.deletion_missed");
-    wait_until_active(&cluster, 1);
-    cluster.stop(1);
+}
 
+#[track_caller]
+fn assert_set_aside(cluster: &Cluster, topic: &Topic) {
+    let is_reported = || cluster.log(1).iter().any(|line| line.contains("offline because it was set aside"));
+    poll_until("the replica is offline", is_reported, |is_reported| *is_reported);
+    assert!(topic.try_fetch(0).is_err());
+}
+
+#[test]
+fn a_log_that_a_new_cluster_has_trimmed_stays_offline_until_the_old_cluster_is_recovered() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+    put_metadata_back_after(&mut cluster, |cluster| {
+        topic.wait_for_start(topic.tail());
+        trim(cluster, JOBS, topic.tail() + 5);
+    });
+    assert_set_aside(&cluster, &topic);
+
+    // Every start raises the leader epoch, which is enough for any other log to return.
+    cluster.kill(1);
+    cluster.restart(1);
+    assert_set_aside(&cluster, &topic);
+
+    cluster.stop(1);
     restore_and_restart(&mut cluster, &backup);
     wait_for_adoption_request(&cluster, IS_OUTDATED);
+}
+
+#[test]
+fn a_log_stays_offline_in_the_old_cluster_even_if_each_cluster_has_deleted_its_topic() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    let delete = |cluster: &Cluster| {
+        wait_for_output(cluster, 1, &format!("topic delete {JOBS} --yes"), 0, "");
+        let directory = cluster.partition_dir(1, "jobs-0");
+        poll_until("the log is set aside", || directory.exists(), |exists| !exists);
+    };
+    delete(&cluster);
+    put_metadata_back_after(&mut cluster, |cluster| {
+        topic.wait_for_start(topic.tail());
+        trim(cluster, JOBS, topic.tail() + 5);
+        delete(cluster);
+    });
+
+    wait_for_output(&cluster, 1, &format!("topic restore {JOBS}"), 0, "");
+    assert_set_aside(&cluster, &topic);
+}
+
+#[test]
+fn the_old_cluster_resumes_with_its_remote_records_once_the_new_clusters_log_is_given_up() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    let mut topic = Topic::create_tiered(&cluster, 3);
+    put_metadata_back_after(&mut cluster, |_| topic.wait_for_start(topic.tail()));
+    assert_set_aside(&cluster, &topic);
+
+    cluster.stop(1);
+    fs::remove_dir_all(cluster.partition_dir(1, "stray")).unwrap();
+    topic.batches.pop();
+    cluster.restart(1);
+    force_election(&cluster, &topic);
+    topic.wait_for_start(0);
+
+    // The new log is this cluster's own, so it returns with its topic.
+    wait_for_output(&cluster, 1, &format!("topic delete {JOBS} --yes"), 0, "");
+    wait_for_output(&cluster, 1, &format!("topic restore {JOBS}"), 0, "");
+    topic.wait_for_start(0);
+}
+
+#[test]
+fn a_replica_that_a_new_cluster_has_trimmed_is_copied_again_if_the_old_cluster_has_a_leader() {
+    let store = Store::new();
+    let mut cluster = start_three_nodes_with(&store, &[1, 2, 3], &[CLUSTER_ID]);
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(3);
+    topic.wait_until_tiered();
+    put_metadata_back_after(&mut cluster, |cluster| {
+        topic.wait_for_start(topic.tail());
+        trim(cluster, JOBS, topic.tail() + 5);
+    });
+
+    cluster.wait_for_event(1, "partition.log_archived");
+    move_to(&cluster, [1, 2, 3]);
+    topic.wait_for_start(0);
 }
 
 #[test]

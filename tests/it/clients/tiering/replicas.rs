@@ -34,8 +34,12 @@ fn launch(cluster: &mut Cluster, node: usize, store: &Store) {
 
 /// Starts three nodes, and creates the topic on these `replicas`.
 pub(super) fn start_three_nodes(store: &Store, replicas: &[i32]) -> Cluster {
+    start_three_nodes_with(store, replicas, &[])
+}
+
+pub(super) fn start_three_nodes_with(store: &Store, replicas: &[i32], settings: &[&str]) -> Cluster {
     let selector = "replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector";
-    let mut cluster = Cluster::new(NODES, &[&SETTINGS[..], &[selector]].concat());
+    let mut cluster = Cluster::new(NODES, &[&SETTINGS[..], &[selector], settings].concat());
     (1..=NODES).for_each(|node| launch(&mut cluster, node, store));
     cluster.wait_all_ready();
 
