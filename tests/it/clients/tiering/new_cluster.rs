@@ -191,9 +191,10 @@ fn remote_records_do_not_return_unasked_after_a_new_cluster_has_purged_the_logs(
     wait_for_adoption_request(&cluster, IS_OUTDATED);
 }
 
-/// Lets a new cluster on node 1 adopt the topic and run `change`. Then puts the old metadata back without a recovery.
-fn put_metadata_back_after(cluster: &mut Cluster, change: impl FnOnce(&Cluster)) {
-    cluster.stop(1);
+/// Stops all `nodes`, and lets a new cluster on node 1 adopt the topic and run `change`. Then puts the old metadata
+/// back, and starts the nodes without a recovery.
+fn put_metadata_back_after(cluster: &mut Cluster, nodes: usize, change: impl FnOnce(&Cluster)) {
+    (1..=nodes).for_each(|node| cluster.stop(node));
     let data = cluster.data_directory(1);
     let aside = data.join("aside");
     fs::create_dir(&aside).unwrap();
@@ -211,7 +212,8 @@ fn put_metadata_back_after(cluster: &mut Cluster, change: impl FnOnce(&Cluster))
 
     delete_metadata(cluster, 1);
     move_metadata(&aside, &data);
-    cluster.restart(1);
+    (1..=nodes).for_each(|node| cluster.launch(node));
+    cluster.wait_all_ready();
 }
 
 #[track_caller]
@@ -227,7 +229,7 @@ fn a_log_that_a_new_cluster_has_trimmed_stays_offline_until_the_old_cluster_is_r
     let mut cluster = store.start_node(&[CLUSTER_ID]);
     let topic = Topic::create_tiered(&cluster, 3);
     let backup = back_up(&cluster, "backup");
-    put_metadata_back_after(&mut cluster, |cluster| {
+    put_metadata_back_after(&mut cluster, 1, |cluster| {
         topic.wait_for_start(topic.tail());
         trim(cluster, JOBS, topic.tail() + 5);
     });
@@ -254,7 +256,7 @@ fn a_log_stays_offline_in_the_old_cluster_even_if_each_cluster_has_deleted_its_t
         poll_until("the log is set aside", || directory.exists(), |exists| !exists);
     };
     delete(&cluster);
-    put_metadata_back_after(&mut cluster, |cluster| {
+    put_metadata_back_after(&mut cluster, 1, |cluster| {
         topic.wait_for_start(topic.tail());
         trim(cluster, JOBS, topic.tail() + 5);
         delete(cluster);
@@ -269,7 +271,7 @@ fn the_old_cluster_resumes_with_its_remote_records_once_the_new_clusters_log_is_
     let store = Store::new();
     let mut cluster = store.start_node(&[CLUSTER_ID]);
     let mut topic = Topic::create_tiered(&cluster, 3);
-    put_metadata_back_after(&mut cluster, |_| topic.wait_for_start(topic.tail()));
+    put_metadata_back_after(&mut cluster, 1, |_| topic.wait_for_start(topic.tail()));
     assert_set_aside(&cluster, &topic);
 
     cluster.stop(1);
@@ -292,7 +294,7 @@ fn a_replica_that_a_new_cluster_has_trimmed_is_copied_again_if_the_old_cluster_h
     let mut topic = Topic::new(&cluster, JOBS);
     topic.append(3);
     topic.wait_until_tiered();
-    put_metadata_back_after(&mut cluster, |cluster| {
+    put_metadata_back_after(&mut cluster, 3, |cluster| {
         topic.wait_for_start(topic.tail());
         trim(cluster, JOBS, topic.tail() + 5);
     });
