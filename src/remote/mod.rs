@@ -67,7 +67,7 @@
 //!   before that index can have values whose tombstones are gone. No upload adopts such a list, and the first leader
 //!   after a recovery waits for an operator instead of serving it. All lists are outdated in this way if another
 //!   bootstrap of the cluster has adopted the log, or may have. That shows in the saved start, so a leader saves one
-//!   before it writes the first list. Without a recovery, the other cluster's log stays set aside.
+//!   before it writes the first list. Without a recovery, no replica uses the other cluster's log.
 //!
 //!   The leader also waits for an operator instead of adopting a disputed list (T8), unless the local log has its last
 //!   batch. A cluster without proof of continuity may be a clone, so its lists are disputed even if no conflict was

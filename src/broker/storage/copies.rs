@@ -114,16 +114,11 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
         }
     };
     let mut dispositions: Vec<Disposition> = copies.iter().map(disposition).collect();
-    let Assignment::Here { partition, is_being_added, may_have_remote_records } = assignment else {
-        return dispositions;
-    };
+    let Assignment::Here { partition, is_being_added, .. } = assignment else { return dispositions };
 
-    // Another cluster may have trimmed or compacted its copy, and this cluster's remote records would undo that. Only
-    // the first leader after a recovery lets an operator decide about them (T6).
-    let must_wait =
-        |copy: &CopyInfo| copy.needs_recovery && may_have_remote_records && !partition.state.awaits_recovery;
-    let is_candidate =
-        |copy: &CopyInfo| has_files(copy) && !must_wait(copy) && may_use(copy, partition, is_being_added, recovery);
+    let is_candidate = |copy: &CopyInfo| {
+        has_files(copy) && !waits_for_recovery(copy, assignment) && may_use(copy, partition, is_being_added, recovery)
+    };
 
     // A copy that may not be used is from another history, so its generation says nothing about this one.
     let generations = || copies.iter().filter(|it| !has_files(it) || is_candidate(it)).map(|copy| copy.generation);
@@ -146,6 +141,8 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
     for (copy, disposition) in copies.iter().zip(&mut dispositions) {
         *disposition = match copy.access {
             Access::Gone => Disposition::Garbage,
+            // A later recovery could prefer this copy to the live one, which has the records written until then.
+            _ if waits_for_recovery(copy, assignment) => Disposition::Replaced,
             _ if !is_candidate(copy) => Disposition::Kept,
             _ if is_left_by_move(copy, live, partition) => Disposition::Garbage,
             _ => Disposition::Replaced,
@@ -160,6 +157,15 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
     dispositions[position] =
         Disposition::Live { at_most: if is_current { LogState::Intact } else { LogState::Truncated } };
     dispositions
+}
+
+/// Returns whether only a recovery can make a copy the replica's log.
+///
+/// Another cluster may have trimmed or compacted the copy, and this cluster's remote records would undo that. Only the
+/// first leader after a recovery lets an operator decide about them (T6).
+pub(crate) fn waits_for_recovery(copy: &CopyInfo, assignment: Assignment<'_>) -> bool {
+    let Assignment::Here { partition, may_have_remote_records: true, .. } = assignment else { return false };
+    copy.needs_recovery && copy.access == Access::Closed && !partition.state.awaits_recovery
 }
 
 /// Returns whether a move has made `copy` and `live` from one log, and `live` has all valid records of `copy`.

@@ -122,6 +122,7 @@ fn a_tiered_log_that_another_cluster_has_used_returns_only_in_a_recovery() {
         partition.state.awaits_recovery = awaits_recovery;
         let assignment = Assignment::Here { partition: &partition, is_being_added: false, may_have_remote_records };
         assert_eq!(classify(&[used], assignment, NO_RECOVERY), [expected]);
+        assert_eq!(classify(&[used, intact(2, end(1, 5))], assignment, NO_RECOVERY), [Replaced, LIVE]);
     }
 }
 

@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use super::LogDirs;
 use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, User};
 use crate::base::ids::{LogState, Offset, PartitionIndex};
-use crate::broker::storage::copies::{Access, Assignment, Disposition};
+use crate::broker::storage::copies::{self, Access, Assignment, Disposition};
 use crate::log::{
     Generation, InvalidTail, LastCopy, LastShutdown, Log, LogError, Manifest, Occupant, RecoveredLog, RecoveryParams,
 };
@@ -20,12 +20,12 @@ use crate::metadata::topics::Topic;
 use crate::partition::{BrokerContext, FullLogDirs, Partition, ProducerLoader, TopicSettings};
 
 /// The replica to open.
-pub struct OpenRequest<'a> {
+pub(crate) struct OpenRequest<'a> {
     pub context: &'a Arc<BrokerContext>,
     pub topic: &'a Topic,
     pub index: PartitionIndex,
     pub assigned: &'a Assigned,
-    pub may_have_remote_records: bool,
+    pub assignment: Assignment<'a>,
     pub settings: TopicSettings,
     /// The only disk that the caller may wait for, or `None` for any disk.
     pub disk: Option<DiskIndex>,
@@ -57,13 +57,8 @@ pub enum OpenError {
 
 impl LogDirs {
     /// Opens or creates a replica's log. The partition must have been settled. Blocks on disk I/O.
-    pub fn open_log(&self, request: &OpenRequest<'_>) -> Result<OpenOutcome, OpenError> {
+    pub(crate) fn open_log(&self, request: &OpenRequest<'_>) -> Result<OpenOutcome, OpenError> {
         let key = (request.topic.id, request.index);
-        let assignment = Assignment::Here {
-            partition: request.assigned,
-            is_being_added: request.assigned.is_copying_to(self.me),
-            may_have_remote_records: request.may_have_remote_records,
-        };
 
         // Choose the copy and claim it under one lock, so that nothing moves, deletes or opens it in between. The lock
         // is released before any disk call.
@@ -71,16 +66,18 @@ impl LogDirs {
         if catalog.of(key).any(|(_, entry)| !entry.is_free()) {
             return Ok(OpenOutcome::InUse);
         }
-        let dispositions = self.classify(&mut catalog, key, assignment);
+        let dispositions = self.classify(&mut catalog, key, request.assignment);
         let live = dispositions.into_iter().find(|(_, disposition)| matches!(disposition, Disposition::Live { .. }));
-        let chosen = live.map(|(id, _)| id).or_else(|| self.find_abandoned(&catalog, request));
+        let abandoned = if live.is_none() { self.find_abandoned(&catalog, request) } else { None };
+        let is_abandoned = abandoned.is_some();
+        let chosen = live.map(|(id, _)| id).or(abandoned);
         let Some((id, entry)) = chosen.and_then(|id| Some((id, catalog.get(id)?.clone()))) else {
             return self.create(catalog, request);
         };
         if request.disk.is_some_and(|disk| disk != entry.disk) {
             return Ok(OpenOutcome::OnDisk(entry.disk));
         }
-        if live.is_some() && !entry.is_ready_as(&request.topic.name) {
+        if !is_abandoned && !entry.is_ready_as(&request.topic.name) {
             return Err(OpenError::Delayed("the log could not be moved back into its log directory yet".to_owned()));
         }
         catalog.update(id, |entry| entry.user = User::Opener);
@@ -88,7 +85,7 @@ impl LogDirs {
 
         // A damaged or abandoned log is archived instead of deleted, because it may hold records that no other replica
         // has. Its entry stays as evidence of the loss, so the second call creates a log that starts as `Missing`.
-        if live.is_none() || request.may_rebuild && self.can_replace(&entry) {
+        if is_abandoned || request.may_rebuild && self.can_replace(&entry) {
             let archived = self.archive(&entry);
             self.catalog().update(id, |entry| {
                 entry.user = User::None;
@@ -106,12 +103,14 @@ impl LogDirs {
     /// Returns another cluster's copy that waits for a recovery, although the partition has gone on with a leader.
     /// It must not remain a stray, because a later recovery could prefer it to the log that replaces it.
     fn find_abandoned(&self, catalog: &Catalog, request: &OpenRequest<'_>) -> Option<CopyId> {
-        if !request.may_rebuild || !request.may_have_remote_records {
+        let assigned = request.assigned;
+        let is_new_follower = assigned.is_in(self.me, assigned.state.adding) && assigned.state.leader.is_some();
+        if !request.may_rebuild && !is_new_follower {
             return None;
         }
-        let mut closed =
-            catalog.of((request.topic.id, request.index)).filter(|(_, it)| self.access_of(it) == Access::Closed);
-        closed.find(|(_, entry)| self.needs_recovery(catalog, entry)).map(|(id, _)| id)
+        let (ids, infos) = self.describe_copies(catalog, (request.topic.id, request.index));
+        let position = infos.iter().position(|copy| copies::waits_for_recovery(copy, request.assignment))?;
+        Some(ids[position])
     }
 
     /// Returns whether a copy is damaged and there is room to rebuild it. A copy that is itself an unfinished rebuild

@@ -178,9 +178,12 @@ fn recall_starts(disks: &[DiskContents], bootstrap: BootstrapId) -> RecalledStar
 
         // Nothing records what another cluster deletes or compacts, so every segment list so far may be outdated (T6).
         // That cluster has had a log if the copy has its start, or if this cluster's start has lost its copy.
+        // A new bootstrap thus marks the logs that it finds too, which outdates nothing, because it has no lists yet.
         if contents.other_bootstrap.is_some() {
             let taken = contents.saved.iter().filter(|it| it.start_origin.is_some_and(|origin| origin != bootstrap));
             let lost = contents.starts_without_copy.keys().filter(|(_, origin)| *origin == bootstrap);
+
+            // Only the start of a partition that was tiered is reported, and every other one is later than this.
             let outdated = SavedStart::after_tiering(LeaderEpoch(0), Offset(0)).outdating(UNTIL_NEXT_RECOVERY);
             for key in taken.map(Entry::key).chain(lost.map(|(key, _)| *key)) {
                 recall(key, bootstrap, outdated);

@@ -191,6 +191,15 @@ fn remote_records_do_not_return_unasked_after_a_new_cluster_has_purged_the_logs(
     wait_for_adoption_request(&cluster, IS_OUTDATED);
 }
 
+/// Passes the leader epochs that a new cluster will use. Otherwise its log would stay set aside even without tiering.
+fn raise_leader_epoch(cluster: &mut Cluster, topic: &Topic) {
+    for _ in 0..2 {
+        cluster.stop(1);
+        cluster.restart(1);
+        topic.wait_for_start(0);
+    }
+}
+
 /// Stops all `nodes`, and lets a new cluster on node 1 adopt the topic and run `change`. Then puts the old metadata
 /// back, and starts the nodes without a recovery.
 fn put_metadata_back_after(cluster: &mut Cluster, nodes: usize, change: impl FnOnce(&Cluster)) {
@@ -229,13 +238,13 @@ fn a_log_that_a_new_cluster_has_trimmed_stays_offline_until_the_old_cluster_is_r
     let mut cluster = store.start_node(&[CLUSTER_ID]);
     let topic = Topic::create_tiered(&cluster, 3);
     let backup = back_up(&cluster, "backup");
+    raise_leader_epoch(&mut cluster, &topic);
     put_metadata_back_after(&mut cluster, 1, |cluster| {
         topic.wait_for_start(topic.tail());
         trim(cluster, JOBS, topic.tail() + 5);
     });
     assert_set_aside(&cluster, &topic);
 
-    // Every start raises the leader epoch, which is enough for any other log to return.
     cluster.kill(1);
     cluster.restart(1);
     assert_set_aside(&cluster, &topic);
@@ -255,6 +264,7 @@ fn a_log_stays_offline_in_the_old_cluster_even_if_each_cluster_has_deleted_its_t
         let directory = cluster.partition_dir(1, "jobs-0");
         poll_until("the log is set aside", || directory.exists(), |exists| !exists);
     };
+    raise_leader_epoch(&mut cluster, &topic);
     delete(&cluster);
     put_metadata_back_after(&mut cluster, 1, |cluster| {
         topic.wait_for_start(topic.tail());
@@ -271,6 +281,7 @@ fn the_old_cluster_resumes_with_its_remote_records_once_the_new_clusters_log_is_
     let store = Store::new();
     let mut cluster = store.start_node(&[CLUSTER_ID]);
     let mut topic = Topic::create_tiered(&cluster, 3);
+    raise_leader_epoch(&mut cluster, &topic);
     put_metadata_back_after(&mut cluster, 1, |_| topic.wait_for_start(topic.tail()));
     assert_set_aside(&cluster, &topic);
 
@@ -288,20 +299,17 @@ fn the_old_cluster_resumes_with_its_remote_records_once_the_new_clusters_log_is_
 }
 
 #[test]
-fn a_replica_that_a_new_cluster_has_trimmed_is_copied_again_if_the_old_cluster_has_a_leader() {
+fn a_replica_that_a_new_cluster_has_compacted_is_copied_again_if_the_old_cluster_has_a_leader() {
     let store = Store::new();
     let mut cluster = start_three_nodes_with(&store, &[1, 2, 3], &[CLUSTER_ID]);
     let mut topic = Topic::new(&cluster, JOBS);
     topic.append(3);
     topic.wait_until_tiered();
-    put_metadata_back_after(&mut cluster, 3, |cluster| {
-        topic.wait_for_start(topic.tail());
-        trim(cluster, JOBS, topic.tail() + 5);
-    });
+    put_metadata_back_after(&mut cluster, 3, |cluster| compact(cluster, &mut topic.clone()));
 
-    cluster.wait_for_event(1, "partition.log_archived");
     move_to(&cluster, [1, 2, 3]);
     topic.wait_for_start(0);
+    cluster.wait_for_event(1, "partition.log_archived");
 }
 
 #[test]
