@@ -75,13 +75,17 @@ pub(super) fn reported_state(image: &Image, (topic, index, partition): Located<'
 
 /// Returns a hint that leads to the reason why the replica on `node` is not available.
 pub(super) fn suggest_inspection(image: &Image, located: Located<'_>, node: NodeId) -> String {
-    let (_, _, partition) = located;
+    let (topic, index, partition) = located;
     let is_unreadable = reported_state(image, located, node) == Some(LogState::Unreadable);
+    let is_offline = partition.is_in(node, partition.state.offline);
+    let stray = image.nodes().get(node).and_then(|found| found.strays.get(&topic.id));
     if !image.nodes().is_active(node) {
         format!("run `dohle explain node {node}`")
+    } else if is_offline && stray.is_some_and(|stray| stray.partitions.contains_key(&index)) {
+        "see \"A replica is offline because it was set aside\" in docs/recovery.md".to_owned()
     } else if partition.is_in(node, partition.state.impaired) {
         format!("run `dohle health` on node {node} to see whether a disk is stalled, and read that node's log")
-    } else if is_unreadable || partition.is_in(node, partition.state.offline) {
+    } else if is_unreadable || is_offline {
         format!("run `dohle node disks {node}`")
     } else {
         format!("run `dohle explain node {node}`")

@@ -101,7 +101,7 @@ fn explain_replica(inputs: &Inputs, located: Located<'_>, id: NodeId) -> Finding
     };
     let is_active = inputs.image.nodes().is_active(id);
     let state = if partition.is_in(id, partition.state.offline) {
-        "has a failed disk or a corrupt log".to_owned()
+        "has a failed disk, or a log that it cannot use".to_owned()
     } else if is_active && partition.is_in(id, partition.state.impaired) {
         IMPAIRMENT.to_owned()
     } else if let Some(log) = reported_state(&inputs.image, located, id).filter(|_| is_active) {

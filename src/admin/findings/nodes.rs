@@ -122,7 +122,10 @@ fn check_strays(node: &Node) -> Option<Finding> {
     let finding = Finding::new(Id::StrayReplicas, Resource::Node(node.id), sentence)
         .with_evidence("replicas", replicas)
         .with_evidence("size", format_size(node.strays.values().map(|topic| topic.bytes).sum()))
-        .with_hint("adopt them to get their records back, or purge them to free the space")
+        .with_hint(
+            "adopt them to get their records back, or purge them to free the space. If their partitions exist, see \
+             \"Adopt or purge stray replicas\" in docs/recovery.md",
+        )
         .with_command(&["stray", "list"]);
     Some(finding)
 }

@@ -183,7 +183,7 @@ fn describe(
             ))
         }
         Cause::NodeDown(node) => describe_lag(*node, "is unavailable"),
-        Cause::ReplicaOffline(node) => describe_lag(*node, "has a failed disk or a corrupt log"),
+        Cause::ReplicaOffline(node) => describe_lag(*node, "has a failed disk, or a log that it cannot use"),
         // No throttle applies to a partition that is below its min ISR.
         Cause::Behind(node) if affected.under_min_isr == affected.partitions => {
             describe_lag(*node, "has not caught up")

@@ -16,8 +16,8 @@ use crate::partition::TieringStatus;
 /// The most topics in each list of a report. An outage of the store delays all of them for the same reason.
 const MAX_REPORTED_TOPICS: usize = 200;
 
-/// The longest error in a report.
-const MAX_ERROR_BYTES: usize = 512;
+/// The longest error in a report. All reasons why a leader waits must fit, because one command ends all of its waits.
+const MAX_ERROR_BYTES: usize = 1024;
 
 /// How long a replica may read the store without an error before it is reported. Every new replica does so briefly.
 const MIN_REPORTED_WAIT_MS: u64 = 10_000;

@@ -125,6 +125,7 @@ fn a_leader_reports_both_the_outdated_records_and_the_gap_that_a_new_cluster_has
 
     return_to_backup(&mut cluster, &backup);
     wait_for_adoption_request(&cluster, IS_OUTDATED);
+    wait_for_adoption_request(&cluster, "to give them up, move the topic's .list objects from before then");
     wait_for_adoption_request(&cluster, "has the records from offset 20 to 25");
 }
 
@@ -227,8 +228,10 @@ fn put_metadata_back_after(cluster: &mut Cluster, nodes: usize, change: impl FnO
 
 #[track_caller]
 fn assert_set_aside(cluster: &Cluster, topic: &Topic) {
-    let is_reported = || cluster.log(1).iter().any(|line| line.contains("offline because it was set aside"));
-    poll_until("the replica is offline", is_reported, |is_reported| *is_reported);
+    let is_explained = |(_, text): &(Option<i32>, String)| {
+        text.split_whitespace().collect::<Vec<_>>().join(" ").contains("A replica is offline because it was set aside")
+    };
+    poll_until("the replica is offline", || dohle(cluster, 1, &format!("explain partition {JOBS}-0")), is_explained);
     assert!(topic.try_fetch(0).is_err());
 }
 
