@@ -192,19 +192,26 @@ fn remote_records_do_not_return_unasked_after_a_new_cluster_has_purged_the_logs(
     wait_for_adoption_request(&cluster, IS_OUTDATED);
 }
 
-/// Passes the leader epochs that a new cluster will use. Otherwise its log would stay set aside even without tiering.
-fn raise_leader_epoch(cluster: &mut Cluster, topic: &Topic) {
-    for _ in 0..2 {
-        cluster.stop(1);
-        cluster.restart(1);
-        topic.wait_for_start(0);
-    }
+/// Tiers the topic on nodes 1 and 2 of three, and stops node 1. The leader epoch then passes that of node 1's log, so
+/// that only tiering can keep the log set aside.
+fn tier_and_stop_first_replica(store: &Store) -> (Cluster, Topic) {
+    let mut cluster = start_three_nodes_with(store, &[1, 2], &[CLUSTER_ID]);
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(3);
+    topic.wait_until_tiered();
+    cluster.stop(1);
+    (cluster, topic)
 }
 
-/// Stops all `nodes`, and lets a new cluster on node 1 adopt the topic and run `change`. Then puts the old metadata
-/// back, and starts the nodes without a recovery.
-fn put_metadata_back_after(cluster: &mut Cluster, nodes: usize, change: impl FnOnce(&Cluster)) {
-    (1..=nodes).for_each(|node| cluster.stop(node));
+/// Starts a quorum that lacks the other replica.
+fn start_without_node_2(cluster: &mut Cluster) {
+    cluster.launch(3);
+    cluster.restart(1);
+}
+
+/// Lets a new cluster on node 1 adopt the topic and run `change`. Then puts the old metadata back, without a recovery.
+/// All nodes are stopped before and afterwards.
+fn put_metadata_back_after(cluster: &mut Cluster, change: impl FnOnce(&Cluster)) {
     let data = cluster.data_directory(1);
     let aside = data.join("aside");
     fs::create_dir(&aside).unwrap();
@@ -222,8 +229,6 @@ fn put_metadata_back_after(cluster: &mut Cluster, nodes: usize, change: impl FnO
 
     delete_metadata(cluster, 1);
     move_metadata(&aside, &data);
-    (1..=nodes).for_each(|node| cluster.launch(node));
-    cluster.wait_all_ready();
 }
 
 #[track_caller]
@@ -236,20 +241,15 @@ fn assert_set_aside(cluster: &Cluster, topic: &Topic) {
 }
 
 #[test]
-fn a_log_that_a_new_cluster_has_trimmed_stays_offline_until_the_old_cluster_is_recovered() {
+fn a_recovery_waits_for_a_decision_even_if_the_old_metadata_was_put_back_first() {
     let store = Store::new();
     let mut cluster = store.start_node(&[CLUSTER_ID]);
-    let topic = Topic::create_tiered(&cluster, 3);
+    let mut topic = Topic::create_tiered(&cluster, 3);
     let backup = back_up(&cluster, "backup");
-    raise_leader_epoch(&mut cluster, &topic);
-    put_metadata_back_after(&mut cluster, 1, |cluster| {
-        topic.wait_for_start(topic.tail());
-        trim(cluster, JOBS, topic.tail() + 5);
-    });
-    assert_set_aside(&cluster, &topic);
-
-    cluster.kill(1);
+    cluster.stop(1);
+    put_metadata_back_after(&mut cluster, |cluster| compact(cluster, &mut topic));
     cluster.restart(1);
+    cluster.wait_for_event(1, "remote.deletion_missed");
     assert_set_aside(&cluster, &topic);
 
     cluster.stop(1);
@@ -258,23 +258,37 @@ fn a_log_that_a_new_cluster_has_trimmed_stays_offline_until_the_old_cluster_is_r
 }
 
 #[test]
+fn a_log_that_a_new_cluster_has_compacted_stays_offline_until_the_old_cluster_has_a_leader_to_copy() {
+    let store = Store::new();
+    let (mut cluster, topic) = tier_and_stop_first_replica(&store);
+    (2..=3).for_each(|node| cluster.stop(node));
+    put_metadata_back_after(&mut cluster, |cluster| compact(cluster, &mut topic.clone()));
+    start_without_node_2(&mut cluster);
+    assert_set_aside(&cluster, &topic);
+
+    cluster.kill(1);
+    cluster.restart(1);
+    cluster.restart(2);
+    cluster.wait_for_event(1, "partition.log_archived");
+    move_to(&cluster, [1, 2]);
+    topic.wait_for_start(0);
+}
+
+#[test]
 fn a_log_stays_offline_in_the_old_cluster_even_if_each_cluster_has_deleted_its_topic() {
     let store = Store::new();
-    let mut cluster = store.start_node(&[CLUSTER_ID]);
-    let topic = Topic::create_tiered(&cluster, 3);
-    let delete = |cluster: &Cluster| {
-        wait_for_output(cluster, 1, &format!("topic delete {JOBS} --yes"), 0, "");
+    let (mut cluster, topic) = tier_and_stop_first_replica(&store);
+    let delete = format!("topic delete {JOBS} --yes");
+    wait_for_output(&cluster, 2, &delete, 0, "");
+    (2..=3).for_each(|node| cluster.stop(node));
+    put_metadata_back_after(&mut cluster, |cluster| {
+        topic.wait_for_start(topic.tail());
+        wait_for_output(cluster, 1, &delete, 0, "");
         let directory = cluster.partition_dir(1, "jobs-0");
         poll_until("the log is set aside", || directory.exists(), |exists| !exists);
-    };
-    raise_leader_epoch(&mut cluster, &topic);
-    delete(&cluster);
-    put_metadata_back_after(&mut cluster, 1, |cluster| {
-        topic.wait_for_start(topic.tail());
-        trim(cluster, JOBS, topic.tail() + 5);
-        delete(cluster);
     });
 
+    start_without_node_2(&mut cluster);
     wait_for_output(&cluster, 1, &format!("topic restore {JOBS}"), 0, "");
     assert_set_aside(&cluster, &topic);
 }
@@ -284,8 +298,9 @@ fn the_old_cluster_resumes_with_its_remote_records_once_the_new_clusters_log_is_
     let store = Store::new();
     let mut cluster = store.start_node(&[CLUSTER_ID]);
     let mut topic = Topic::create_tiered(&cluster, 3);
-    raise_leader_epoch(&mut cluster, &topic);
-    put_metadata_back_after(&mut cluster, 1, |_| topic.wait_for_start(topic.tail()));
+    cluster.stop(1);
+    put_metadata_back_after(&mut cluster, |_| topic.wait_for_start(topic.tail()));
+    cluster.restart(1);
     assert_set_aside(&cluster, &topic);
 
     cluster.stop(1);
@@ -299,20 +314,6 @@ fn the_old_cluster_resumes_with_its_remote_records_once_the_new_clusters_log_is_
     wait_for_output(&cluster, 1, &format!("topic delete {JOBS} --yes"), 0, "");
     wait_for_output(&cluster, 1, &format!("topic restore {JOBS}"), 0, "");
     topic.wait_for_start(0);
-}
-
-#[test]
-fn a_replica_that_a_new_cluster_has_compacted_is_copied_again_if_the_old_cluster_has_a_leader() {
-    let store = Store::new();
-    let mut cluster = start_three_nodes_with(&store, &[1, 2, 3], &[CLUSTER_ID]);
-    let mut topic = Topic::new(&cluster, JOBS);
-    topic.append(3);
-    topic.wait_until_tiered();
-    put_metadata_back_after(&mut cluster, 3, |cluster| compact(cluster, &mut topic.clone()));
-
-    move_to(&cluster, [1, 2, 3]);
-    topic.wait_for_start(0);
-    cluster.wait_for_event(1, "partition.log_archived");
 }
 
 #[test]

@@ -57,7 +57,7 @@ pub(super) fn start_three_nodes_with(store: &Store, replicas: &[i32], settings: 
 
 /// Gives the partition these replicas, and waits until all are in sync and the first one leads.
 #[track_caller]
-pub(super) fn move_to(cluster: &Cluster, replicas: [i32; 3]) {
+pub(super) fn move_to<const N: usize>(cluster: &Cluster, replicas: [i32; N]) {
     let mut wire = WireClient::connect(cluster.kafka(1));
     reassign(&mut wire, JOBS, vec![replicas.to_vec()]);
     poll_until("the first node knows the replicas", || wire.partition(JOBS).replica_nodes, |found| *found == replicas);
