@@ -82,7 +82,8 @@ pub(super) fn suggest_inspection(image: &Image, located: Located<'_>, node: Node
     if !image.nodes().is_active(node) {
         format!("run `dohle explain node {node}`")
     } else if is_offline && stray.is_some_and(|stray| stray.partitions.contains_key(&index)) {
-        "see \"A replica is offline because it was set aside\" in docs/recovery.md".to_owned()
+        let section = "A replica is offline because it was set aside";
+        format!("run `dohle node disks {node}`. If the disks are healthy, see \"{section}\" in docs/recovery.md")
     } else if partition.is_in(node, partition.state.impaired) {
         format!("run `dohle health` on node {node} to see whether a disk is stalled, and read that node's log")
     } else if is_unreadable || is_offline {

@@ -68,12 +68,18 @@ impl LogDirs {
         }
         let dispositions = self.classify(&mut catalog, key, request.assignment);
         let live = dispositions.into_iter().find(|(_, disposition)| matches!(disposition, Disposition::Live { .. }));
-        let abandoned = if live.is_none() { self.find_abandoned(&catalog, request) } else { None };
-        let is_abandoned = abandoned.is_some();
-        let chosen = live.map(|(id, _)| id).or(abandoned);
+        let waiting = if live.is_none() { self.find_waiting_copy(&catalog, request) } else { None };
+        let chosen = live.map(|(id, _)| id).or(waiting);
         let Some((id, entry)) = chosen.and_then(|id| Some((id, catalog.get(id)?.clone()))) else {
             return self.create(catalog, request);
         };
+
+        // A copy that waits for a recovery is abandoned once the partition has gone on with another leader. It must not
+        // remain a stray then, because a later recovery could prefer it to the log that replaces it.
+        let is_abandoned = waiting.is_some();
+        if is_abandoned && !request.may_rebuild {
+            return Err(self.describe_set_aside(&entry));
+        }
         if request.disk.is_some_and(|disk| disk != entry.disk) {
             return Ok(OpenOutcome::OnDisk(entry.disk));
         }
@@ -91,6 +97,8 @@ impl LogDirs {
                 entry.user = User::None;
                 if archived.is_ok() {
                     (entry.place, entry.state) = (Place::Gone, LogState::Missing);
+                    // The size of another cluster's log says nothing about the room that its replacement needs.
+                    entry.bytes = entry.bytes.filter(|_| !is_abandoned);
                 }
             });
             archived.map_err(|error| self.describe(&entry, request, &error))?;
@@ -100,14 +108,7 @@ impl LogDirs {
         self.open_existing(id, &entry, request).map(OpenOutcome::Opened)
     }
 
-    /// Returns another cluster's copy that waits for a recovery, although the partition has gone on with a leader.
-    /// It must not remain a stray, because a later recovery could prefer it to the log that replaces it.
-    fn find_abandoned(&self, catalog: &Catalog, request: &OpenRequest<'_>) -> Option<CopyId> {
-        let assigned = request.assigned;
-        let is_new_follower = assigned.is_in(self.me, assigned.state.adding) && assigned.state.leader.is_some();
-        if !request.may_rebuild && !is_new_follower {
-            return None;
-        }
+    fn find_waiting_copy(&self, catalog: &Catalog, request: &OpenRequest<'_>) -> Option<CopyId> {
         let (ids, infos) = self.describe_copies(catalog, (request.topic.id, request.index));
         let position = infos.iter().position(|copy| copies::waits_for_recovery(copy, request.assignment))?;
         Some(ids[position])
@@ -329,13 +330,7 @@ impl LogDirs {
                 }
                 Access::Unreadable | Access::Gone => replaced_bytes = replaced_bytes.max(entry.bytes.or(Some(0))),
                 _ if is_empty || assigned.is_in(self.me, assigned.state.adding) => {}
-                Access::Open | Access::Closed => {
-                    return Err(OpenError::Unusable(format!(
-                        "the records of this replica were moved to {}, so the broker will not create an empty log. \
-                         See \"A replica is offline because it was set aside\" in docs/recovery.md",
-                        self.locate(entry).path.display()
-                    )));
-                }
+                Access::Open | Access::Closed => return Err(self.describe_set_aside(entry)),
             }
         }
 
@@ -348,6 +343,14 @@ impl LogDirs {
             None if assigned.is_in(self.me, assigned.state.elr) => Some((LogState::Truncated, 0)),
             None => Some((LogState::Intact, 0)),
         })
+    }
+
+    fn describe_set_aside(&self, entry: &Entry) -> OpenError {
+        OpenError::Unusable(format!(
+            "the records of this replica were moved to {}, so the broker will not create an empty log. See \"A replica \
+             is offline because it was set aside\" in docs/recovery.md",
+            self.locate(entry).path.display()
+        ))
     }
 
     fn create_files(&self, entry: &Entry, request: &OpenRequest<'_>) -> Result<Arc<Partition>, OpenError> {

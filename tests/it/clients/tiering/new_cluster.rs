@@ -192,19 +192,26 @@ fn remote_records_do_not_return_unasked_after_a_new_cluster_has_purged_the_logs(
     wait_for_adoption_request(&cluster, IS_OUTDATED);
 }
 
-/// Tiers the topic on nodes 1 and 2 of three, and stops node 1. The leader epoch then passes that of node 1's log, so
-/// that only tiering can keep the log set aside.
+/// Tiers the topic on nodes 1 and 2 of three, and stops node 1. Then raises the leader epoch past those that a new
+/// cluster will use, so that only tiering can keep node 1's log set aside.
 fn tier_and_stop_first_replica(store: &Store) -> (Cluster, Topic) {
     let mut cluster = start_three_nodes_with(store, &[1, 2], &[CLUSTER_ID]);
     let mut topic = Topic::new(&cluster, JOBS);
     topic.append(3);
     topic.wait_until_tiered();
     cluster.stop(1);
+    cluster.wait_for_event(2, "broker.leadership_acquired");
+    for _ in 0..2 {
+        cluster.stop(2);
+        cluster.restart(2);
+        cluster.wait_for_event(2, "broker.leadership_acquired");
+    }
     (cluster, topic)
 }
 
-/// Starts a quorum that lacks the other replica.
-fn start_without_node_2(cluster: &mut Cluster) {
+/// Starts a quorum that lacks the other replica. Node 2 may not have been fenced yet, and must not pass for a source.
+fn start_without_node_2(cluster: &mut Cluster, store: &Store) {
+    cluster.configure(1, &[&store.url_setting(), "dohle.log.dir.rebuild.enable=false"]);
     cluster.launch(3);
     cluster.restart(1);
 }
@@ -263,12 +270,13 @@ fn a_log_that_a_new_cluster_has_compacted_stays_offline_until_the_old_cluster_ha
     let (mut cluster, topic) = tier_and_stop_first_replica(&store);
     (2..=3).for_each(|node| cluster.stop(node));
     put_metadata_back_after(&mut cluster, |cluster| compact(cluster, &mut topic.clone()));
-    start_without_node_2(&mut cluster);
+    start_without_node_2(&mut cluster, &store);
     assert_set_aside(&cluster, &topic);
 
     cluster.kill(1);
-    cluster.restart(1);
+    cluster.configure(1, &[&store.url_setting()]);
     cluster.restart(2);
+    cluster.restart(1);
     cluster.wait_for_event(1, "partition.log_archived");
     move_to(&cluster, [1, 2]);
     topic.wait_for_start(0);
@@ -288,7 +296,7 @@ fn a_log_stays_offline_in_the_old_cluster_even_if_each_cluster_has_deleted_its_t
         poll_until("the log is set aside", || directory.exists(), |exists| !exists);
     });
 
-    start_without_node_2(&mut cluster);
+    start_without_node_2(&mut cluster, &store);
     wait_for_output(&cluster, 1, &format!("topic restore {JOBS}"), 0, "");
     assert_set_aside(&cluster, &topic);
 }
