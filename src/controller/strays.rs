@@ -12,13 +12,17 @@ use std::sync::Arc;
 use super::configs::to_topic_setting;
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, elections, nodes, remote, remote_guards, remote_recovery, topics};
-use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::config::internal_topics::{InternalTopic, TRANSACTION_STATE};
 use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, REMOTE_STORAGE_ENABLE, UNLIMITED_RETENTION};
 use crate::metadata::nodes::{StrayTopic, Strays};
 use crate::metadata::partitions::{MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
 use crate::metadata::topics::Topic;
 use crate::metadata::{Image, MetadataRecord};
+
+/// How far an adoption raises the leader epoch. The cluster that has lost the logs may have gone on with other replicas
+/// in the next epochs. If its logs ever meet the adopted ones, only different epochs show where they have diverged.
+const ADOPTION_EPOCH_GAP: i32 = 4096;
 
 /// The leftover logs of one partition whose topic is not in the metadata. The most complete log sorts first.
 /// Among equals, it is the one with the highest start offset, because the others have missed a deletion.
@@ -253,13 +257,13 @@ fn build_partitions(holders: &[(NodeId, &StrayTopic)], first: PartitionIndex) ->
         }
         replicas.sort_unstable();
         let (Reverse((best, _)), leader) = replicas[0];
-        let leader_epoch = best.epoch.next();
+        let leader_epoch = LeaderEpoch(best.epoch.0.saturating_add(ADOPTION_EPOCH_GAP));
         let state = PartitionState {
             isr: ReplicaSet::at(0),
             leader: Some(leader),
             leader_epoch,
             // The new epoch is unclean, because other replicas may have diverged from the leader at any offset.
-            unclean_epoch: Some(leader_epoch).filter(|epoch| epoch.0 > 0),
+            unclean_epoch: Some(leader_epoch),
             // Nothing shows whether this cluster or a clone of it wrote the log, so every adoption records the end.
             adopted_end: Some(best),
             ..PartitionState::default()

@@ -276,15 +276,15 @@ fn check_adoption(mut site: Site) {
     // The second node has lost its logs, including the only one of a further partition.
     let lost = PartitionIndex(3);
     report_starts(&mut site, 1, SavedStarts::from([((topic, index), tiered(6, 10))]));
-    report_starts(&mut site, 2, SavedStarts::from([index, lost].map(|index| ((topic, index), tiered(7, 30)))));
+    report_starts(&mut site, 2, SavedStarts::from([index, lost].map(|index| ((topic, index), tiered(7000, 30)))));
 
     let adoption =
         AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false, partitions: Some(3) };
     site.world.run_ok(Command::AdoptStrays(adoption));
-    let expected = placeholder(tiered(7, 30));
+    let expected = placeholder(tiered(7000, 30));
     assert_eq!(site.world.image.remote().log(topic, index), Some(expected));
     assert_eq!(site.world.image.remote().log(topic, lost), None);
 
     let state = site.world.image.topics().get(topic).unwrap().partition(index).unwrap().state;
-    assert_eq!(state.unclean_epoch, Some(LeaderEpoch(8)));
+    assert_eq!(state.unclean_epoch, Some(LeaderEpoch(7001)));
 }
