@@ -30,6 +30,7 @@ pub async fn copy_secret(cluster: &Cluster, host: usize, world: &World) {
     while write_secret(world, "/data/cluster.secret").is_err() {
         sleep(Duration::from_millis(300)).await;
     }
+    cluster.security.secret_holders().insert(NAMES[host]);
 }
 
 /// Asks randomly chosen nodes to raise the security stage, until one reports that the cluster is locked.
@@ -39,6 +40,11 @@ pub async fn run(cluster: &Cluster, world: &World, rng: SharedRng) {
         sleep(Duration::from_millis(rng.between(20, 300))).await;
         let goal = if security.offers_logins() { SecurityStage::Locked } else { SecurityStage::Audit };
         let host = *rng.pick(&NAMES);
+
+        // A node without the file may generate one, whose length differs between two runs of a seed.
+        if !security.secret_holders().contains(host) {
+            continue;
+        }
         let Ok(Ok(status)) = timeout(TIMEOUT, Box::pin(advance(world, host, goal))).await else { continue };
         let SecurityStatus { stage, is_locked, waiting_for, .. } = status;
         let event = format!("{host} reports stage {stage}, waiting for {} nodes", waiting_for.len());

@@ -17,6 +17,7 @@ mod model;
 mod probes;
 mod users;
 
+use std::collections::BTreeSet;
 use std::future::pending;
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
@@ -81,12 +82,14 @@ enum Progress {
 pub struct Security {
     progress: watch::Sender<Progress>,
     model: Mutex<Model>,
+    /// The nodes to which the operator has copied the secret file during a conversion.
+    secret_holders: Mutex<BTreeSet<&'static str>>,
 }
 
 impl Security {
     pub fn new(workload: Workload) -> Self {
         let progress = if workload.protection == Protection::Locked { Progress::Locked } else { Progress::Open };
-        Self { progress: watch::Sender::new(progress), model: Mutex::default() }
+        Self { progress: watch::Sender::new(progress), model: Mutex::default(), secret_holders: Mutex::default() }
     }
 
     pub fn offers_logins(&self) -> bool {
@@ -99,6 +102,10 @@ impl Security {
 
     pub fn model(&self) -> MutexGuard<'_, Model> {
         self.model.lock().expect("lock poisoned")
+    }
+
+    fn secret_holders(&self) -> MutexGuard<'_, BTreeSet<&'static str>> {
+        self.secret_holders.lock().expect("lock poisoned")
     }
 }
 
