@@ -29,7 +29,7 @@ pub(crate) enum TopicCommand {
   REPLICAS The assigned nodes; !N marks a replica on a stalled disk or with a damaged log
   ISR      In-sync replicas, which have all committed records
   ELR      Eligible leader replicas, which are out of sync but have received all committed records
-  OFFLINE  Replicas on a failed disk or with a corrupt log; run `dohle cluster status` on that node for the reason
+  OFFLINE  Replicas with a failed disk or an unusable log; run `dohle cluster status` on that node for the reason
   START    The offset of the oldest record; ? in this and the next columns if the leader is missing or did not respond
   END      The high watermark, up to which consumers can read
   SIZE     The size of the leader's replica

@@ -82,7 +82,8 @@ impl RunningBroker {
         let context = Arc::new(context.with_producer_memory(producer_memory));
         let BrokerIdentity { directory: meta, cluster, data_dir, previous_run, mut registration, .. } = identity;
         let previous_epoch = previous_run.epoch;
-        let owner = LogDirsOwner { meta, cluster, data_dir, previous_run };
+        let has_remote_store = registration.has_remote_store;
+        let owner = LogDirsOwner { meta, cluster, data_dir, previous_run, has_remote_store };
         let log_dirs = Arc::new(LogDirs::open(world, &identity.log_dirs, owner)?);
         for id in log_dirs.ids() {
             if !registration.directories.contains(&id) {

@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tracing::{error, info, warn};
 
-use super::storage::copies::{Assignment, PartitionKey};
+use super::storage::copies::PartitionKey;
 use super::storage::directory_queue::{DirectoryQueue, DirectoryWork};
 use super::storage::log_dirs::{DiskIndex, LogDirs, OpenError, OpenOutcome, OpenRequest};
 use crate::base::ids::{BrokerEpoch, NodeId, PartitionIndex, TopicId};
@@ -455,8 +455,7 @@ impl Partitions {
         let settings = *settings.get_or_init(|| TopicSettings::resolve(key.0, image, me, &self.node));
         let context = &self.context;
         let may_rebuild = self.may_rebuild(assigned);
-        let assignment = Assignment::of(image, key, me);
-        let request = OpenRequest { context, topic, index: key.1, assigned, assignment, settings, disk, may_rebuild };
+        let request = OpenRequest { context, topic, index: key.1, assigned, settings, disk, may_rebuild };
         let opened = self.log_dirs.open_log(&request);
         if let Ok(OpenOutcome::Opened(partition)) = &opened {
             partition.set_topic_owner(&image.owners().of(&ConfigScope::Topic(key.0)));

@@ -8,10 +8,11 @@
 //! partition: 3
 //! generation: 41.7
 //! created: node 2, leader epoch 5, intact
+//! used by: dGhlIGJvb3RzdHJhcCBpZA
 //! crc: 1c291ca3
 //! ```
 //!
-//! A manifest is written when its copy is created, and never changes.
+//! A manifest is written when its copy is created. Only its last user changes later.
 
 use std::fmt;
 use std::path::Path;
@@ -19,7 +20,7 @@ use std::str::FromStr;
 
 use super::LogError;
 use crate::base::disk::Disk;
-use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogState, NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{BootstrapId, BrokerEpoch, LeaderEpoch, LogState, NodeId, PartitionIndex, TopicId};
 
 pub(crate) const MANIFEST_FILE: &str = "partition.metadata";
 const KAFKA_PREFIX: &str = "version: 0\ntopic_id: ";
@@ -65,6 +66,8 @@ pub struct Manifest {
     pub leader_epoch: LeaderEpoch,
     /// The state of the log when it was created. It matters only if a crash preceded the first checkpoint.
     pub state: LogState,
+    /// The bootstrap of the cluster that last had the copy as a replica.
+    pub last_user: Option<BootstrapId>,
 }
 
 /// The contents of a directory's `partition.metadata`.
@@ -82,16 +85,22 @@ impl Manifest {
     pub fn unknown(topic: TopicId, partition: PartitionIndex) -> Self {
         let generation = Generation::UNKNOWN;
         let state = LogState::Truncated;
-        Self { topic, partition, generation, node: NodeId(-1), leader_epoch: LeaderEpoch(-1), state }
+        Self { topic, partition, generation, node: NodeId(-1), leader_epoch: LeaderEpoch(-1), state, last_user: None }
+    }
+
+    /// Returns the last user, unless that is the cluster with the bootstrap `own`.
+    pub(crate) fn other_user(&self, own: BootstrapId) -> Option<BootstrapId> {
+        self.last_user.filter(|user| *user != own)
     }
 
     pub(super) fn encode(&self) -> String {
-        let Self { topic, partition, generation, node, leader_epoch, state } = self;
-        let body = format!(
+        let Self { topic, partition, generation, node, leader_epoch, state, last_user } = self;
+        let mut body = format!(
             "{KAFKA_PREFIX}{topic}\npartition: {partition}\ngeneration: {generation}\n\
              created: node {node}, leader epoch {leader_epoch}, {}\n",
             state.name()
         );
+        body.extend(last_user.map(|bootstrap| format!("used by: {bootstrap}\n")));
         format!("{body}crc: {:08x}\n", crc32c::crc32c(body.as_bytes()))
     }
 
@@ -104,7 +113,8 @@ impl Manifest {
         let node = NodeId(created.next()?.strip_prefix("node ")?.parse().ok()?);
         let leader_epoch = LeaderEpoch(created.next()?.strip_prefix("leader epoch ")?.parse().ok()?);
         let state = LogState::named(created.next()?)?;
-        let manifest = Self { topic, partition, generation, node, leader_epoch, state };
+        let last_user = lines.next()?.strip_prefix("used by: ").and_then(|bootstrap| bootstrap.parse().ok());
+        let manifest = Self { topic, partition, generation, node, leader_epoch, state, last_user };
         // Encoding it again verifies the checksum.
         (manifest.encode() == text).then_some(manifest)
     }
@@ -144,7 +154,9 @@ mod tests {
         };
         let topic = TopicId(Uuid([7; 16]));
         let generation = Generation { run: BrokerEpoch(41), sequence: 7 };
-        let manifest = Manifest { generation, ..Manifest::unknown(topic, PartitionIndex(3)) };
+        let unknown = Manifest::unknown(topic, PartitionIndex(3));
+        assert_eq!(read(unknown.encode().as_bytes()), FoundManifest::Valid(unknown));
+        let manifest = Manifest { generation, last_user: Some(BootstrapId(Uuid([8; 16]))), ..unknown };
         let text = manifest.encode().into_bytes();
         assert_eq!(read(&text), FoundManifest::Valid(manifest));
         assert_eq!(read(format!("{KAFKA_PREFIX}{topic}").as_bytes()), FoundManifest::TopicOnly(topic));

@@ -182,11 +182,6 @@ impl Image {
         self.configs.is_tiering_enabled(topic) || self.remote.logs_of(topic).any(|(_, log)| is_live(log))
     }
 
-    /// Returns whether the store may have records of a partition, including ones that a leader has yet to look for.
-    pub(crate) fn may_have_remote_records(&self, (topic, index): (TopicId, PartitionIndex)) -> bool {
-        self.configs.is_tiering_enabled(topic) || self.remote.live_log(topic, index).is_some()
-    }
-
     /// Returns a placeholder for each partition from `first` on that has no live remote log, in case lost metadata has
     /// committed one. Without it, consumers of the uploaded records would reset their offsets.
     pub(crate) fn unknown_remote_logs(

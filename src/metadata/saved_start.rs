@@ -15,7 +15,7 @@ pub type SavedStarts = BTreeMap<(TopicId, PartitionIndex), SavedStart>;
 
 /// An [`outdated_before`](SavedStart::outdated_before) that covers every list so far, until a recovery gives it the
 /// index of the recovered metadata.
-pub(crate) const UNTIL_NEXT_RECOVERY: MetadataIndex = MetadataIndex(u64::MAX);
+const UNTIL_NEXT_RECOVERY: MetadataIndex = MetadataIndex(u64::MAX);
 
 /// States that the records before `offset` have been deleted, as far as they existed in `leader_epoch`.
 ///
@@ -25,8 +25,9 @@ pub struct SavedStart {
     pub leader_epoch: LeaderEpoch,
     pub offset: Offset,
     pub tiering: TieringPhase,
-    /// The segment lists from before this index can have records that were removed without moving the start. Either the
-    /// log was compacted after tiering had ended, or another cluster has used it. Otherwise the index is 0.
+    /// The segment lists from before this index can have records that were removed without moving the start. The log
+    /// was compacted after tiering had ended, another cluster has used it, or its checkpoint was lost. Otherwise the
+    /// index is 0.
     pub outdated_before: MetadataIndex,
 }
 
@@ -58,13 +59,18 @@ impl TieringPhase {
 }
 
 impl SavedStart {
-    /// The value of a replica that has never been tiered, or has lost its checkpoint.
+    /// The value of a replica that has never been tiered.
     pub const NONE: Self = Self {
         leader_epoch: LeaderEpoch(0),
         offset: Offset(0),
         tiering: TieringPhase::Never,
         outdated_before: MetadataIndex(0),
     };
+
+    /// The value for a log that may have been trimmed or compacted without a record of it. It has the phase of a
+    /// partition that was tiered, because only those are reported. Every start of such a partition is later.
+    pub(crate) const UNKNOWN: Self =
+        Self { tiering: TieringPhase::Ended, outdated_before: UNTIL_NEXT_RECOVERY, ..Self::NONE };
 
     /// Returns the value for a deletion that a leader has made after tiering was switched off.
     pub(crate) fn after_tiering(leader_epoch: LeaderEpoch, offset: Offset) -> Self {
@@ -91,7 +97,7 @@ impl SavedStart {
         self.tiering == TieringPhase::Active
     }
 
-    /// Returns whether another cluster may have used the log, and no recovery has taken that into account yet.
+    /// Returns whether the log has a past that no checkpoint records, and no recovery has taken that into account yet.
     pub(crate) fn needs_recovery(self) -> bool {
         self.outdated_before == UNTIL_NEXT_RECOVERY
     }

@@ -120,6 +120,21 @@ pub fn delete_metadata(cluster: &Cluster, id: usize) {
     ["node.toml", "session.toml", "hard_state"].iter().for_each(|it| fs::remove_file(directory.join(it)).unwrap());
 }
 
+/// Changes the fields of a topic's lines in a stopped node's checkpoint.
+pub fn edit_checkpoint(checkpoint: &Path, topic_prefix: &str, edit: impl Fn(&mut [&str])) {
+    let mut text = String::new();
+    for line in fs::read_to_string(checkpoint).unwrap().lines().filter(|line| !line.starts_with("crc ")) {
+        let mut fields: Vec<&str> = line.split(' ').collect();
+        if fields[0].starts_with(topic_prefix) {
+            edit(&mut fields);
+        }
+        text.push_str(&fields.join(" "));
+        text.push('\n');
+    }
+    let crc = crc32c::crc32c(text.as_bytes());
+    fs::write(checkpoint, format!("{text}crc {crc:08x}\n")).unwrap();
+}
+
 /// Starts a new cluster with the same id on the disk of the stopped node 1, so that all of its logs become strays.
 pub fn bootstrap_again(cluster: &mut Cluster) {
     delete_metadata(cluster, 1);

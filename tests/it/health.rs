@@ -28,6 +28,11 @@ pub fn json(cluster: &Cluster, node: usize, args: &str) -> Value {
     serde_json::from_str(document).unwrap()
 }
 
+/// Returns the text with single spaces between its words, so that padding and line breaks do not matter.
+pub fn join_words(text: &str) -> String {
+    text.split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
 /// Repeats an admin command until it exits with `code` and prints `part`, and returns its output.
 #[track_caller]
 pub fn wait_for_output(cluster: &Cluster, node: usize, args: &str, code: i32, part: &str) -> String {

@@ -20,7 +20,7 @@ pub(crate) type PartitionKey = (TopicId, PartitionIndex);
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Assignment<'a> {
     /// The broker has a replica. `is_being_added` is set until a replica that a reassignment adds has caught up.
-    Here { partition: &'a Partition, is_being_added: bool, may_have_remote_records: bool },
+    Here { partition: &'a Partition, is_being_added: bool },
     /// The partition exists or can be restored, and the broker has no replica of it.
     Elsewhere(&'a Partition),
     /// The broker has a replica, but the topic is deleted. It can still be restored.
@@ -41,11 +41,7 @@ impl<'a> Assignment<'a> {
         match image.topics().get(topic).or(deleted).and_then(|topic| topic.partition(index)) {
             Some(partition) if partition.position(me).is_none() => Self::Elsewhere(partition),
             Some(_) if deleted.is_some() => Self::Deleted,
-            Some(partition) => Self::Here {
-                partition,
-                is_being_added: partition.is_copying_to(me),
-                may_have_remote_records: image.may_have_remote_records((topic, index)),
-            },
+            Some(partition) => Self::Here { partition, is_being_added: partition.is_copying_to(me) },
             None if image.topics().was_deleted(topic) => Self::Purged,
             None => Self::Unknown,
         }
@@ -72,8 +68,12 @@ pub(crate) struct CopyInfo {
     pub access: Access,
     /// Whether the copy was set aside or comes from another cluster. The metadata may then describe another history.
     pub is_detached: bool,
-    /// Whether another cluster was the last to use the copy, and no recovery has taken that into account yet.
+    /// Whether another cluster, which an operator has bootstrapped on this disk, was the last to use the copy.
+    pub has_other_user: bool,
+    /// Whether the next recovery must have an operator decide about the partition's remote records (T6).
     pub needs_recovery: bool,
+    /// Whether the copy is under `stray/`.
+    pub is_stray: bool,
     /// Whether the copy is the source of a move whose target has been flushed.
     pub is_superseded: bool,
     pub state: LogState,
@@ -114,12 +114,9 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
         }
     };
     let mut dispositions: Vec<Disposition> = copies.iter().map(disposition).collect();
-    let Assignment::Here { partition, is_being_added, .. } = assignment else { return dispositions };
+    let Assignment::Here { partition, is_being_added } = assignment else { return dispositions };
 
-    let is_candidate = |copy: &CopyInfo| {
-        has_files(copy) && !waits_for_recovery(copy, assignment) && may_use(copy, partition, is_being_added, recovery)
-    };
-
+    let is_candidate = |copy: &CopyInfo| has_files(copy) && may_use(copy, partition, is_being_added, recovery);
     // A copy that may not be used is from another history, so its generation says nothing about this one.
     let generations = || copies.iter().filter(|it| !has_files(it) || is_candidate(it)).map(|copy| copy.generation);
     let newest = generations().max();
@@ -141,8 +138,6 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
     for (copy, disposition) in copies.iter().zip(&mut dispositions) {
         *disposition = match copy.access {
             Access::Gone => Disposition::Garbage,
-            // A later recovery could prefer this copy to the live one, which has the records written until then.
-            _ if waits_for_recovery(copy, assignment) => Disposition::Replaced,
             _ if !is_candidate(copy) => Disposition::Kept,
             _ if is_left_by_move(copy, live, partition) => Disposition::Garbage,
             _ => Disposition::Replaced,
@@ -157,15 +152,6 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
     dispositions[position] =
         Disposition::Live { at_most: if is_current { LogState::Intact } else { LogState::Truncated } };
     dispositions
-}
-
-/// Returns whether only a recovery can make a copy the replica's log.
-///
-/// Another cluster may have trimmed or compacted the copy, and this cluster's remote records would undo that. Only the
-/// first leader after a recovery lets an operator decide about them (T6).
-pub(crate) fn waits_for_recovery(copy: &CopyInfo, assignment: Assignment<'_>) -> bool {
-    let Assignment::Here { partition, may_have_remote_records: true, .. } = assignment else { return false };
-    copy.needs_recovery && copy.access == Access::Closed && !partition.state.awaits_recovery
 }
 
 /// Returns whether a move has made `copy` and `live` from one log, and `live` has all valid records of `copy`.
@@ -188,7 +174,13 @@ fn is_left_by_move(copy: &CopyInfo, live: &CopyInfo, partition: &Partition) -> b
 
 /// Returns whether a copy may become the replica's log, which replication then truncates to match the leader's.
 fn may_use(copy: &CopyInfo, partition: &Partition, is_being_added: bool, recovery: RecoveryId) -> bool {
-    if !copy.is_detached || copy.access == Access::Open {
+    if copy.access == Access::Open {
+        return true;
+    }
+    if copy.has_other_user && !is_handed_over(copy, partition) {
+        return false;
+    }
+    if !copy.is_detached {
         return true;
     }
 
@@ -198,6 +190,24 @@ fn may_use(copy: &CopyInfo, partition: &Partition, is_being_added: bool, recover
     // A new replica can start empty, so it has no reason to use up a copy that an operator may still need.
     let is_reserved = is_being_added && may_have_other_records(copy, partition, recovery);
     is_older && !is_reserved
+}
+
+/// Returns whether an operator has chosen to continue with a copy that another cluster has used.
+///
+/// That cluster may have written records, which replication would truncate. It may also have deleted records, which
+/// this cluster's remote records would bring back (T6).
+fn is_handed_over(copy: &CopyInfo, partition: &Partition) -> bool {
+    let state = &partition.state;
+
+    // An adoption may be older than the other cluster's use of the copy. If that cluster has written records, they are
+    // in a later epoch. If it has only deleted some, that matters only for remote records.
+    let ends = copy.end.zip(state.adopted_end);
+    let is_adopted = ends.is_some_and(|(end, adopted)| end.likely.epoch <= adopted.epoch) && !copy.needs_recovery;
+
+    // This cluster may have gone on without a stray for a long time. A recovery for some other reason must not let the
+    // stray replace what was written since, so the operator has to move it back first.
+    let is_recovered = state.awaits_recovery && !copy.is_stray;
+    is_adopted || is_recovered
 }
 
 /// Returns whether a copy may have committed records that the partition's current replicas lack.

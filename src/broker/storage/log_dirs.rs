@@ -45,8 +45,7 @@ use checkpoint::RunStamp;
 pub(crate) use cordon::DiskContents;
 pub(crate) use dir::Dir;
 pub use last_run::PreviousRun;
-pub(crate) use open::OpenRequest;
-pub use open::{OpenError, OpenOutcome};
+pub use open::{OpenError, OpenOutcome, OpenRequest};
 pub use relocation::Relocation;
 pub use saved_ids::{MissingLogDir, check_for_missing_log_dirs};
 pub(crate) use settle::KeptSizes;
@@ -59,6 +58,8 @@ pub struct LogDirsOwner {
     /// The node's data directory, which holds the record of the last run and the ids of the log directories.
     pub data_dir: PathBuf,
     pub previous_run: PreviousRun,
+    /// Whether the node has `dohle.remote.url`.
+    pub has_remote_store: bool,
 }
 
 /// All log directories of a node.
@@ -72,6 +73,7 @@ pub struct LogDirs {
     previous_run: PreviousRun,
     /// Whether a directory of the last run is no longer among `dirs`.
     has_lost_disk: bool,
+    has_found_checkpoint: bool,
     catalog: Mutex<Catalog>,
     /// This run, as the checkpoints record it. Its epoch is 0 until the run has begun.
     stamp: Mutex<RunStamp>,
@@ -124,9 +126,10 @@ impl LogDirs {
     /// Opens or creates the log directories, at least one of which must be readable, and finds the logs in them.
     /// Blocks on disk I/O.
     pub fn open(world: &World, paths: &[PathBuf], owner: LogDirsOwner) -> Result<Self, LogError> {
-        let LogDirsOwner { meta, cluster, data_dir, previous_run } = owner;
-        let saved_ids = saved_ids::read_any(&*world.disk, &data_dir, paths);
-        let (mut dirs, mut disks) = read_disks(world, paths, &meta)?;
+        let saved_ids = saved_ids::read_any(&*world.disk, &owner.data_dir, paths);
+        let (mut dirs, mut disks) = read_disks(world, paths, &owner.meta)?;
+        let catalog = scan::build_catalog(world, &dirs, &mut disks, &owner);
+        let LogDirsOwner { meta, cluster, data_dir, previous_run, .. } = owner;
 
         let origin = ClusterIdentity { recovery: RecoveryId::default(), ..cluster };
         let mut stamp = RunStamp { cluster: origin.to_string(), recovery: cluster.recovery.0, ..RunStamp::default() };
@@ -155,7 +158,8 @@ impl LogDirs {
             data_dir,
             previous_run,
             has_lost_disk: saved_ids.values().any(|id| dirs.iter().all(|dir| dir.id != Some(*id))),
-            catalog: Mutex::new(scan::build_catalog(world, &dirs, &mut disks, &meta)),
+            has_found_checkpoint: disks.iter().any(|contents| contents.run.is_some()),
+            catalog: Mutex::new(catalog),
             dirs,
             stamp: Mutex::new(stamp),
             session_lock: Mutex::default(),
@@ -246,7 +250,9 @@ impl LogDirs {
             created_in: entry.manifest.leader_epoch,
             access: self.access_of(entry),
             is_detached: self.is_detached(entry),
-            needs_recovery: self.needs_recovery(catalog, entry),
+            has_other_user: entry.manifest.other_user(self.bootstrap).is_some(),
+            needs_recovery: catalog.recalled_start(key, self.bootstrap).needs_recovery(),
+            is_stray: entry.place == Place::Stray,
             is_superseded: entry.is_superseded,
             state: entry.state,
             end: entry.end,
@@ -265,13 +271,6 @@ impl LogDirs {
 
     fn is_detached(&self, entry: &Entry) -> bool {
         entry.origin.map_or(entry.place == Place::Stray, |origin| origin != self.bootstrap)
-    }
-
-    /// Returns whether another cluster was the last to use a copy, and no recovery has taken that into account yet.
-    fn needs_recovery(&self, catalog: &Catalog, entry: &Entry) -> bool {
-        let mut origins = entry.origin.into_iter().chain(entry.start_origin);
-        origins.any(|origin| origin != self.bootstrap)
-            && catalog.recalled_start(entry.key(), self.bootstrap).needs_recovery()
     }
 
     pub(crate) fn dirs(&self) -> &[Dir] {

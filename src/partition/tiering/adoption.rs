@@ -81,15 +81,16 @@ fn describe_outdated(key: PartitionKey, log: RemoteLog, saved_start: SavedStart,
         warn!(
             event = "remote.outdated_list_accepted",
             list,
-            "accepted remote records from before a compaction or another cluster's use of the topic, so deleted \
-             records and keys can be readable again"
+            "accepted remote records from before a compaction, another cluster's use of the topic or the loss of a \
+             checkpoint, so deleted records and keys can be readable again"
         );
         return None;
     }
     Some(format!(
-        "the topic was compacted, or another cluster has had its disks, after {list} was written, so the list can have \
-         deleted records and values whose tombstones are gone; to give them up, move the topic's .list objects from \
-         before then out of the store; then, or to keep them, run `dohle remote claim --adopt-uploads`"
+        "the topic was compacted, another cluster has had its disks, or a broker has lost its checkpoint after {list} \
+         was written, so the list can have deleted records and values whose tombstones are gone; to give them up, move \
+         the topic's .list objects from before then out of the store; then, or to keep them, run \
+         `dohle remote claim --adopt-uploads`"
     ))
 }
 

@@ -28,7 +28,7 @@ use super::create_topic;
 use super::transactions::{
     TxnProducer, begin_with, payload_counts, produce_numbers, read_committed_through, send, txn_producer,
 };
-use crate::accidents::{CLUSTER_ID, adopt_from_clone, bootstrap_again};
+use crate::accidents::{CLUSTER_ID, adopt_from_clone, bootstrap_again, edit_checkpoint};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at, wait_for_output};
 use crate::kafka_api::wire::{WireClient, now, produce_request};
@@ -529,18 +529,7 @@ fn a_batch_that_an_administrator_has_aborted_stays_aborted_if_the_next_commit_is
 /// Sets the topic's log start, recovery point and high watermark to zero in a disk's checkpoint.
 fn reset_saved_offsets(checkpoint: &Path) {
     const OFFSET_FIELDS: Range<usize> = 6..9;
-
-    let mut text = String::new();
-    for line in fs::read_to_string(checkpoint).unwrap().lines().filter(|line| !line.starts_with("crc ")) {
-        let mut fields: Vec<&str> = line.split(' ').collect();
-        if fields[0].starts_with(TOPIC) {
-            fields[OFFSET_FIELDS].fill("0");
-        }
-        text.push_str(&fields.join(" "));
-        text.push('\n');
-    }
-    let crc = crc32c::crc32c(text.as_bytes());
-    fs::write(checkpoint, format!("{text}crc {crc:08x}\n")).unwrap();
+    edit_checkpoint(checkpoint, TOPIC, |fields| fields[OFFSET_FIELDS].fill("0"));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use super::load::{ClientProgram, Load};
 use super::tools::{client_path, install_client, run, run_tool};
 use super::{create_topic, observer};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json, json_at};
+use crate::health::{dohle, join_words, json, json_at};
 use crate::kafka_api::start_offset_and_lag;
 use crate::process::{poll_until, wait_for_count, with_timeout};
 use crate::programs::is_missing;
@@ -102,7 +102,7 @@ mod java {
         assert_eq!(consume(), lines);
         cluster.kill(1);
         cluster.restart(1);
-        let words = |text: String| text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let words = |text: String| join_words(&text);
         assert_eq!(start_offset_and_lag(&bootstrap, "workers", "jobs"), (100, 0));
         assert_eq!(words(groups("--describe")), "GROUP TOPIC PARTITION START-OFFSET LAG workers jobs 0 100 0");
         assert_eq!(words(tool("kafka-groups", "--list")), "GROUP TYPE PROTOCOL workers Share share");

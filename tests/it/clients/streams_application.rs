@@ -20,6 +20,7 @@ use super::tools::{client_path, install_client, run_tool};
 use super::transactions::{payload_counts, produce_numbers};
 use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
+use crate::health::join_words;
 use crate::process::{Server, TIMEOUT, eventually, poll_until, wait_for_count};
 use crate::programs::is_missing;
 
@@ -177,7 +178,7 @@ impl Application {
         let arguments = format!("--timeout {} {arguments}", TIMEOUT.as_millis());
         let arguments: Vec<&str> = arguments.split(' ').collect();
         let output = run_tool("kafka-streams-groups", &self.cluster.bootstrap(), &arguments, "").output;
-        output.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect()
+        output.lines().map(join_words).collect()
     }
 
     /// Returns the number of the application's repartition and changelog topics.

@@ -10,6 +10,7 @@ use tempfile::NamedTempFile;
 use super::create_topic;
 use crate::cluster::Cluster;
 use crate::harness::{self, print_log_line};
+use crate::health::join_words;
 use crate::process::{poll_until, with_timeout};
 use crate::programs::is_missing;
 
@@ -26,7 +27,7 @@ fn check_create_and_delete_topic(cluster: &Cluster) {
     assert!(created.contains("Created topic visitor."), "{created}");
     assert_eq!(topics(&["--list"]), "visitor\n");
     let described = topics(&["--describe", "--topic", "visitor"]);
-    let words = described.split_whitespace().collect::<Vec<_>>().join(" ");
+    let words = join_words(&described);
     assert!(words.contains("PartitionCount: 3 ReplicationFactor: 1"), "{described}");
     assert!(words.contains("retention.ms=86400000"), "{described}");
     for partition in 0..3 {
@@ -157,7 +158,7 @@ fn check_group_configs(cluster: &Cluster) {
 fn check_describe_quorum(cluster: &Cluster) {
     let described = |flag| run_tool("kafka-metadata-quorum", &cluster.bootstrap(), &["describe", flag], "").output;
     let status = described("--status");
-    let words = status.split_whitespace().collect::<Vec<_>>().join(" ");
+    let words = join_words(&status);
     assert!(words.contains("LeaderId: 1 LeaderEpoch: ") && words.contains("MaxFollowerLag: 0 "), "{status}");
     let replication = described("--replication");
     let row: Vec<_> = replication.lines().nth(1).unwrap_or_default().split_whitespace().collect();

@@ -68,7 +68,8 @@ impl Setup {
         world.disk.sync_dir(self.data_dir.parent().unwrap()).unwrap();
         let meta = DirMeta { cluster: "lab".into(), node: ME, directory: DIRECTORY, bootstrap: self.cluster.bootstrap };
         let previous_run = PreviousRun::read(&*world.disk, &self.data_dir).unwrap();
-        let owner = LogDirsOwner { meta, cluster: self.cluster, data_dir: self.data_dir.clone(), previous_run };
+        let data_dir = self.data_dir.clone();
+        let owner = LogDirsOwner { meta, cluster: self.cluster, data_dir, previous_run, has_remote_store: false };
         LogDirs::open(world, &self.log_dirs, owner)
     }
 

@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use dohle::base::clock::WallMillis;
 use dohle::base::disk::{Disk, OpenMode};
-use dohle::base::ids::{BootstrapId, LeaderEpoch, LogState, Offset, PartitionEpoch, PartitionIndex, TopicId, Uuid};
+use dohle::base::ids::{
+    BootstrapId, LeaderEpoch, LogState, NodeId, Offset, PartitionEpoch, PartitionIndex, TopicId, Uuid,
+};
 use dohle::base::ledger::Owner;
 use dohle::broker::DirectoryWork;
 use dohle::controller::ReplicaHealth;
@@ -157,6 +159,34 @@ fn replicas_return_when_an_accidental_bootstrap_is_undone() {
     assert!(partition.epoch_if_leader().is_some(), "the broker should lead again");
     assert_eq!((partition.log_ends().end, partition.checkpoint()[0]), (Offset(60), Offset(60)));
     assert_eq!(copies(&machine), ["/log/orders-0".to_owned(), stray_path(NEW)]);
+}
+
+/// Returns a machine with a log that a second bootstrap has created and filled.
+fn use_in_new_cluster() -> Machine {
+    let (machine, _) = start_empty();
+    create(&mut start_in(9, &machine, &Image::default()), OLD, NAME);
+    machine
+}
+
+#[test]
+fn a_follower_does_not_truncate_the_records_of_another_cluster() {
+    let machine = use_in_new_cluster();
+    let node = start(&machine, &image_of(OLD, NAME, led_by_first(&[OTHER, ME], 5)));
+    assert!(node.partitions.get(OLD, PARTITION).is_none());
+    assert_eq!(stray_ends(&node), [(OLD, Offset(60))]);
+}
+
+#[test]
+fn a_recovery_can_add_a_broker_that_has_another_clusters_log() {
+    let machine = use_in_new_cluster();
+    let recovering = |replicas: &[NodeId]| {
+        let mut partition = led_by_first(replicas, 5);
+        partition.state = PartitionState { leader: None, isr: ReplicaSet::EMPTY, ..partition.state };
+        partition.state.awaits_recovery = true;
+        image_of(OLD, NAME, partition)
+    };
+    assert_eq!(stray_ends(&start(&machine, &recovering(&[OTHER]))), [(OLD, Offset(60))]);
+    assert_eq!(start(&machine, &recovering(&[OTHER, ME])).replica(OLD).log_ends().end, Offset(60));
 }
 
 #[test]

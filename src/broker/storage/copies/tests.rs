@@ -20,14 +20,6 @@ fn partition(unclean_epoch: Option<LeaderEpoch>) -> Partition {
     Partition { replicas: [NodeId(1), NodeId(2)].into(), state }
 }
 
-fn here(partition: &Partition) -> Assignment<'_> {
-    Assignment::Here { partition, is_being_added: false, may_have_remote_records: false }
-}
-
-fn being_added(partition: &Partition) -> Assignment<'_> {
-    Assignment::Here { partition, is_being_added: true, may_have_remote_records: false }
-}
-
 fn generation(run: i64) -> Generation {
     Generation { run: BrokerEpoch(run), sequence: 1 }
 }
@@ -47,7 +39,9 @@ fn intact(run: i64, end: Option<EndEstimate>) -> CopyInfo {
         created_in: LeaderEpoch(0),
         access: Access::Closed,
         is_detached: false,
+        has_other_user: false,
         needs_recovery: false,
+        is_stray: false,
         is_superseded: false,
         state: LogState::Intact,
         end,
@@ -101,7 +95,32 @@ fn an_assigned_replica_uses_its_best_copy() {
         ("a stray from the current epoch", &[detached(intact(1, end(5, 10)))], &[Kept]),
         ("a stray that could not be read", &[detached(intact(1, None))], &[Kept]),
     ];
-    check(here(&partition(None)), NO_RECOVERY, cases);
+    check(Assignment::Here { partition: &partition(None), is_being_added: false }, NO_RECOVERY, cases);
+}
+
+#[test]
+fn a_log_that_another_cluster_has_used_returns_only_if_an_operator_hands_it_over() {
+    let in_place = CopyInfo { has_other_user: true, ..detached(intact(1, end(2, 10))) };
+    let stray = CopyInfo { is_stray: true, ..in_place };
+    let adopted_in = |epoch| Some(LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(5) });
+    for (case, awaits_recovery, adopted_end, expected) in [
+        ("the old metadata was put back", false, None, [Kept, Kept]),
+        ("a recovery", true, None, [LIVE, Kept]),
+        ("an adoption", false, adopted_in(2), [LIVE, LIVE]),
+        ("an adoption before the other cluster's epoch", false, adopted_in(1), [Kept, Kept]),
+    ] {
+        let mut partition = partition(None);
+        partition.state = PartitionState { awaits_recovery, adopted_end, ..partition.state };
+        let assignment = Assignment::Here { partition: &partition, is_being_added: false };
+        assert_eq!([in_place, stray].map(|copy| classify(&[copy], assignment, NO_RECOVERY)[0]), expected, "{case}");
+
+        let tiered = [in_place, stray].map(|copy| CopyInfo { needs_recovery: true, ..copy });
+        let expected = if awaits_recovery { expected } else { [Kept, Kept] };
+        assert_eq!(tiered.map(|copy| classify(&[copy], assignment, NO_RECOVERY)[0]), expected, "{case}, with tiering");
+    }
+
+    let beside_own_log: &[Case<'_>] = &[("the stray stays visible", &[stray, intact(2, end(1, 5))], &[Kept, LIVE])];
+    check(Assignment::Here { partition: &partition(None), is_being_added: false }, NO_RECOVERY, beside_own_log);
 }
 
 #[test]
@@ -110,20 +129,7 @@ fn a_replica_that_is_being_added_leaves_a_stray_with_other_records_alone() {
         ("the stray missed the unclean election", &[detached(intact(1, end(2, 10)))], &[Kept]),
         ("the stray followed the new leader", &[detached(intact(1, end(4, 10)))], &[LIVE]),
     ];
-    check(being_added(&partition(Some(LeaderEpoch(4)))), NO_RECOVERY, cases);
-}
-
-#[test]
-fn a_tiered_log_that_another_cluster_has_used_returns_only_in_a_recovery() {
-    let used = CopyInfo { needs_recovery: true, ..detached(intact(1, end(2, 10))) };
-    let cases = [(true, false, Kept), (true, true, LIVE), (false, false, LIVE)];
-    for (may_have_remote_records, awaits_recovery, expected) in cases {
-        let mut partition = partition(None);
-        partition.state.awaits_recovery = awaits_recovery;
-        let assignment = Assignment::Here { partition: &partition, is_being_added: false, may_have_remote_records };
-        assert_eq!(classify(&[used], assignment, NO_RECOVERY), [expected]);
-        assert_eq!(classify(&[used, intact(2, end(1, 5))], assignment, NO_RECOVERY), [Replaced, LIVE]);
-    }
+    check(Assignment::Here { partition: &partition(Some(LeaderEpoch(4))), is_being_added: true }, NO_RECOVERY, cases);
 }
 
 #[test]
@@ -165,14 +171,14 @@ fn a_copy_is_kept_if_damage_may_hide_records_that_only_it_has() {
         ("a tie in the other order", &[long, damaged], &[LIVE, Replaced]),
         ("the longer one may be shorter", &[short, or_less(long, at(2, 5))], &[Replaced, LIVE]),
     ];
-    check(here(&partition(None)), NO_RECOVERY, after_move);
+    check(Assignment::Here { partition: &partition(None), is_being_added: false }, NO_RECOVERY, after_move);
 
     let single = Partition { replicas: [NodeId(1)].into(), ..partition(None) };
     let without_other_replicas: &[Case<'_>] = &[
         ("an interrupted move", &[short, long], &[Replaced, LIVE]),
         ("a finished move", &[CopyInfo { is_superseded: true, ..short }, long], &[Garbage, LIVE]),
     ];
-    check(here(&single), NO_RECOVERY, without_other_replicas);
+    check(Assignment::Here { partition: &single, is_being_added: false }, NO_RECOVERY, without_other_replicas);
 
     let empty = intact(1, end(2, 0));
     let current = intact(1, end(4, 10));
@@ -216,8 +222,8 @@ fn invariants_hold_for_all_combinations_of_one_and_two_copies() {
     for (partition, recovery) in
         [(&ordinary, NO_RECOVERY), (&after_unclean_election, NO_RECOVERY), (&ordinary, RECOVERY)]
     {
-        situations.push((here(partition), recovery));
-        situations.push((being_added(partition), recovery));
+        situations.push((Assignment::Here { partition, is_being_added: false }, recovery));
+        situations.push((Assignment::Here { partition, is_being_added: true }, recovery));
         situations.push((Assignment::Elsewhere(partition), recovery));
     }
 

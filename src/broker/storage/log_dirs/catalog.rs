@@ -172,14 +172,14 @@ pub(super) struct Catalog {
 }
 
 impl Catalog {
-    pub fn new(disks: usize, recalled_starts: RecalledStarts) -> Self {
+    pub fn new(disks: usize) -> Self {
         Self {
             entries: BTreeMap::new(),
             names: BTreeMap::new(),
             next_id: 0,
             counts: vec![0; disks],
             dirty: vec![false; disks],
-            recalled_starts: Arc::new(recalled_starts),
+            recalled_starts: Arc::default(),
         }
     }
 
@@ -263,6 +263,14 @@ impl Catalog {
 
     pub fn recalled_start(&self, key: PartitionKey, origin: BootstrapId) -> SavedStart {
         self.recalled_starts.get(&(key, origin)).copied().unwrap_or(SavedStart::NONE)
+    }
+
+    /// Adds to the latest start that the cluster `origin` has saved for a partition.
+    pub fn recall_start(&mut self, key: PartitionKey, origin: BootstrapId, start: SavedStart) {
+        if start != SavedStart::NONE {
+            let latest = Arc::make_mut(&mut self.recalled_starts).entry((key, origin)).or_insert(start);
+            *latest = start.merge(*latest);
+        }
     }
 
     pub fn set_recalled_starts(&mut self, starts: Arc<RecalledStarts>) {

@@ -129,8 +129,11 @@ impl LogDirs {
             self.note_absent_copies(&mut catalog, image, is_node_outdated);
         }
 
-        // Only the first run since a recovery has no position in the metadata.
-        if self.metadata_position().is_none() {
+        // Only the first run since a recovery finds checkpoints without a position in the metadata. A run that finds
+        // none cannot rule out that it has missed the cluster's last recovery.
+        let may_be_late =
+            if self.has_found_checkpoint { self.metadata_position().is_none() } else { self.recovery.has_happened() };
+        if may_be_late {
             self.report_late_starts(image);
         }
 

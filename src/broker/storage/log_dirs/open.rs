@@ -11,7 +11,7 @@ use tracing::{info, warn};
 use super::LogDirs;
 use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, User};
 use crate::base::ids::{LogState, Offset, PartitionIndex};
-use crate::broker::storage::copies::{self, Access, Assignment, Disposition};
+use crate::broker::storage::copies::{Access, Assignment, Disposition};
 use crate::log::{
     Generation, InvalidTail, LastCopy, LastShutdown, Log, LogError, Manifest, Occupant, RecoveredLog, RecoveryParams,
 };
@@ -20,12 +20,11 @@ use crate::metadata::topics::Topic;
 use crate::partition::{BrokerContext, FullLogDirs, Partition, ProducerLoader, TopicSettings};
 
 /// The replica to open.
-pub(crate) struct OpenRequest<'a> {
+pub struct OpenRequest<'a> {
     pub context: &'a Arc<BrokerContext>,
     pub topic: &'a Topic,
     pub index: PartitionIndex,
     pub assigned: &'a Assigned,
-    pub assignment: Assignment<'a>,
     pub settings: TopicSettings,
     /// The only disk that the caller may wait for, or `None` for any disk.
     pub disk: Option<DiskIndex>,
@@ -57,8 +56,9 @@ pub enum OpenError {
 
 impl LogDirs {
     /// Opens or creates a replica's log. The partition must have been settled. Blocks on disk I/O.
-    pub(crate) fn open_log(&self, request: &OpenRequest<'_>) -> Result<OpenOutcome, OpenError> {
+    pub fn open_log(&self, request: &OpenRequest<'_>) -> Result<OpenOutcome, OpenError> {
         let key = (request.topic.id, request.index);
+        let is_being_added = request.assigned.is_copying_to(self.me);
 
         // Choose the copy and claim it under one lock, so that nothing moves, deletes or opens it in between. The lock
         // is released before any disk call.
@@ -66,39 +66,29 @@ impl LogDirs {
         if catalog.of(key).any(|(_, entry)| !entry.is_free()) {
             return Ok(OpenOutcome::InUse);
         }
-        let dispositions = self.classify(&mut catalog, key, request.assignment);
+        let dispositions =
+            self.classify(&mut catalog, key, Assignment::Here { partition: request.assigned, is_being_added });
         let live = dispositions.into_iter().find(|(_, disposition)| matches!(disposition, Disposition::Live { .. }));
-        let waiting = if live.is_none() { self.find_waiting_copy(&catalog, request) } else { None };
-        let chosen = live.map(|(id, _)| id).or(waiting);
-        let Some((id, entry)) = chosen.and_then(|id| Some((id, catalog.get(id)?.clone()))) else {
+        let Some((id, entry)) = live.and_then(|(id, _)| Some((id, catalog.get(id)?.clone()))) else {
             return self.create(catalog, request);
         };
-
-        // A copy that waits for a recovery is abandoned once the partition has gone on with another leader. It must not
-        // remain a stray then, because a later recovery could prefer it to the log that replaces it.
-        let is_abandoned = waiting.is_some();
-        if is_abandoned && !request.may_rebuild {
-            return Err(self.describe_set_aside(&entry));
-        }
         if request.disk.is_some_and(|disk| disk != entry.disk) {
             return Ok(OpenOutcome::OnDisk(entry.disk));
         }
-        if !is_abandoned && !entry.is_ready_as(&request.topic.name) {
+        if !entry.is_ready_as(&request.topic.name) {
             return Err(OpenError::Delayed("the log could not be moved back into its log directory yet".to_owned()));
         }
         catalog.update(id, |entry| entry.user = User::Opener);
         drop(catalog);
 
-        // A damaged or abandoned log is archived instead of deleted, because it may hold records that no other replica
-        // has. Its entry stays as evidence of the loss, so the second call creates a log that starts as `Missing`.
-        if is_abandoned || request.may_rebuild && self.can_replace(&entry) {
+        // A damaged log is archived instead of deleted, because it may hold records that no other replica has. Its
+        // entry stays as evidence of the loss, so the second call creates a log that starts as `Missing`.
+        if request.may_rebuild && self.can_replace(&entry) {
             let archived = self.archive(&entry);
             self.catalog().update(id, |entry| {
                 entry.user = User::None;
                 if archived.is_ok() {
                     (entry.place, entry.state) = (Place::Gone, LogState::Missing);
-                    // The size of another cluster's log says nothing about the room that its replacement needs.
-                    entry.bytes = entry.bytes.filter(|_| !is_abandoned);
                 }
             });
             archived.map_err(|error| self.describe(&entry, request, &error))?;
@@ -106,12 +96,6 @@ impl LogDirs {
         }
 
         self.open_existing(id, &entry, request).map(OpenOutcome::Opened)
-    }
-
-    fn find_waiting_copy(&self, catalog: &Catalog, request: &OpenRequest<'_>) -> Option<CopyId> {
-        let (ids, infos) = self.describe_copies(catalog, (request.topic.id, request.index));
-        let position = infos.iter().position(|copy| copies::waits_for_recovery(copy, request.assignment))?;
-        Some(ids[position])
     }
 
     /// Returns whether a copy is damaged and there is room to rebuild it. A copy that is itself an unfinished rebuild
@@ -290,6 +274,7 @@ impl LogDirs {
             node: self.me,
             leader_epoch: request.assigned.state.leader_epoch,
             state,
+            last_user: Some(self.bootstrap),
         };
         let entry =
             Entry { user: User::Opener, ..Entry::new(manifest, Arc::clone(&request.topic.name), disk, Place::Top) };
@@ -316,6 +301,7 @@ impl LogDirs {
         // An empty log must not hide records that still exist. Any other copy therefore blocks the creation, unless it
         // is lost, may be rebuilt, has no records, or the replica is new and will copy everything from its leader.
         let mut replaced_bytes = None;
+        let mut may_have_had_records = assigned.is_in(self.me, assigned.state.elr);
         for (_, entry) in catalog.of((request.topic.id, request.index)) {
             let dir = &self.dirs[entry.disk];
             let is_empty = entry.end.is_some_and(|end| end.is_certainly_empty());
@@ -329,8 +315,15 @@ impl LogDirs {
                     )));
                 }
                 Access::Unreadable | Access::Gone => replaced_bytes = replaced_bytes.max(entry.bytes.or(Some(0))),
-                _ if is_empty || assigned.is_in(self.me, assigned.state.adding) => {}
-                Access::Open | Access::Closed => return Err(self.describe_set_aside(entry)),
+                _ if assigned.is_in(self.me, assigned.state.adding) => {}
+                _ if is_empty => may_have_had_records |= entry.manifest.other_user(self.bootstrap).is_some(),
+                Access::Open | Access::Closed => {
+                    return Err(OpenError::Unusable(format!(
+                        "the records of this replica were moved to {}, so the broker will not create an empty log. \
+                         See \"A replica is offline because it was set aside\" in docs/recovery.md",
+                        self.locate(entry).path.display()
+                    )));
+                }
             }
         }
 
@@ -339,18 +332,10 @@ impl LogDirs {
             Some(bytes) => assigned.state.leader.map(|_| (LogState::Missing, bytes)),
             // Metadata that the recovery lost may have moved or deleted the replica.
             None if assigned.state.awaits_recovery => None,
-            // The replica has acknowledged all committed records. There may be none, or a crash took the whole log.
-            None if assigned.is_in(self.me, assigned.state.elr) => Some((LogState::Truncated, 0)),
+            // There may be no committed records, or a crash or another cluster has taken all that the replica had.
+            None if may_have_had_records => Some((LogState::Truncated, 0)),
             None => Some((LogState::Intact, 0)),
         })
-    }
-
-    fn describe_set_aside(&self, entry: &Entry) -> OpenError {
-        OpenError::Unusable(format!(
-            "the records of this replica were moved to {}, so the broker will not create an empty log. See \"A replica \
-             is offline because it was set aside\" in docs/recovery.md",
-            self.locate(entry).path.display()
-        ))
     }
 
     fn create_files(&self, entry: &Entry, request: &OpenRequest<'_>) -> Result<Arc<Partition>, OpenError> {

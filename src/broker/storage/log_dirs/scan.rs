@@ -5,7 +5,8 @@
 //!
 //! - A line without a directory stays in the catalog if the log ever had records, as evidence that they are lost.
 //! - A directory without a line is new if the last run created it. Otherwise, it counts as truncated, and its
-//!   first leader epoch gives its start offset.
+//!   first leader epoch gives its start offset. If the whole checkpoint is lost, nothing gives the start of its remote
+//!   records, so the next recovery needs a decision about them.
 //! - A directory without a readable manifest gets it back from the line with its name. If there is none, it gets a new
 //!   topic id, so that it is kept as a stray and can be adopted.
 //! - A directory with neither a manifest nor records is not a log. It is left alone, unless it has only a log's files.
@@ -17,17 +18,18 @@ use std::sync::Arc;
 
 use tracing::warn;
 
+use super::LogDirsOwner;
 use super::catalog::{Catalog, DiskIndex, Entry, Place, RecalledStarts, SavedOffsets};
 use super::checkpoint::{self, RunStamp};
 use super::dir::Dir;
-use crate::base::ids::{BootstrapId, DirectoryId, LeaderEpoch, LogState, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{BootstrapId, DirectoryId, LogState, Offset, PartitionIndex, TopicId};
 use crate::base::world::World;
-use crate::broker::storage::copies::PartitionKey;
 use crate::log::{
     DirMeta, FoundManifest, Generation, LastShutdown, LogDir, LogError, Manifest, Occupant, PartitionDirEntry,
     TxnIndexCount,
 };
-use crate::metadata::saved_start::{SavedStart, UNTIL_NEXT_RECOVERY};
+use crate::metadata::Image;
+use crate::metadata::saved_start::SavedStart;
 
 /// The contents of one disk.
 #[derive(Default)]
@@ -45,6 +47,8 @@ pub(super) struct DiskContents {
 /// A directory that is named like a partition.
 struct FoundLog {
     disk: DiskIndex,
+    /// The cluster that last used the disk.
+    disk_user: BootstrapId,
     log: PartitionDirEntry,
     /// The topic id in the path, if the directory is under `stray/`.
     stray_topic: Option<TopicId>,
@@ -93,6 +97,7 @@ pub(super) fn read_disk(
     for PartitionDirEntry { topic, partition, .. } in files.delete_futures()? {
         warn!(event = "log_move.interrupted", topic, %partition, "deleted a copy that a move has left behind");
     }
+    let disk_user = contents.other_bootstrap.unwrap_or(meta.bootstrap);
     let top = files.partitions()?.into_iter().map(|log| (None, log));
     let strays = files.strays()?.into_iter().map(|(topic, log)| (Some(topic), log));
     for (stray_topic, log) in top.chain(strays) {
@@ -101,7 +106,7 @@ pub(super) fn read_disk(
             Err(error) if error.is_retriable() => return Err(error),
             manifest => manifest.unwrap_or(FoundManifest::Unreadable),
         };
-        contents.found.push(FoundLog { disk, log, stray_topic, manifest, kafka_start: None });
+        contents.found.push(FoundLog { disk, disk_user, log, stray_topic, manifest, kafka_start: None });
     }
     contents.add_kafka_starts(&files)?;
     Ok(contents)
@@ -122,13 +127,14 @@ impl DiskContents {
 }
 
 /// Matches the directories of all disks with the lines of all checkpoints.
-pub(super) fn build_catalog(world: &World, dirs: &[Dir], disks: &mut [DiskContents], meta: &DirMeta) -> Catalog {
-    let catalog = Catalog::new(dirs.len(), recall_starts(disks, meta.bootstrap));
+pub(super) fn build_catalog(world: &World, dirs: &[Dir], disks: &mut [DiskContents], owner: &LogDirsOwner) -> Catalog {
+    let mut catalog = Catalog::new(dirs.len());
+    recall_starts(&mut catalog, disks, owner);
     let mut saved: BTreeMap<(PartitionIndex, Arc<str>), Vec<Entry>> = BTreeMap::new();
     for entry in disks.iter_mut().flat_map(|contents| std::mem::take(&mut contents.saved)) {
         saved.entry((entry.manifest.partition, Arc::clone(&entry.name))).or_default().push(entry);
     }
-    let mut scan = Scan { world, dirs, saved, catalog };
+    let mut scan = Scan { world, owner, dirs, saved, catalog };
     let mut unmatched: Vec<FoundLog> = disks.iter_mut().flat_map(|it| std::mem::take(&mut it.found)).collect();
 
     // Certain matches come first, so that a less certain one cannot take another directory's line.
@@ -141,7 +147,7 @@ pub(super) fn build_catalog(world: &World, dirs: &[Dir], disks: &mut [DiskConten
     });
     for found in unmatched {
         let last_run = disks[found.disk].run.as_ref();
-        if let Err(error) = scan.add_unlisted(&found, last_run, meta) {
+        if let Err(error) = scan.add_unlisted(&found, last_run) {
             let path = found.log.path.display();
             warn!(event = "partition.unreadable", %path, %error, "failed to read a directory; it is left as it is");
         }
@@ -159,38 +165,32 @@ pub(super) fn build_catalog(world: &World, dirs: &[Dir], disks: &mut [DiskConten
     catalog
 }
 
-/// Returns the latest starts in all lines of all checkpoints.
-fn recall_starts(disks: &[DiskContents], bootstrap: BootstrapId) -> RecalledStarts {
-    let mut starts = RecalledStarts::new();
-    let mut recall = |key: PartitionKey, origin: BootstrapId, start: SavedStart| {
-        if start != SavedStart::NONE {
-            let latest = starts.entry((key, origin)).or_insert(start);
-            *latest = start.merge(*latest);
-        }
-    };
+/// Gives the catalog the starts in all lines of all checkpoints.
+fn recall_starts(catalog: &mut Catalog, disks: &[DiskContents], owner: &LogDirsOwner) {
+    let bootstrap = owner.meta.bootstrap;
     for contents in disks {
         for entry in &contents.saved {
-            recall(entry.key(), entry.start_origin.unwrap_or(bootstrap), entry.offsets.start);
+            catalog.recall_start(entry.key(), entry.start_origin.unwrap_or(bootstrap), entry.offsets.start);
         }
         for (&(key, origin), &start) in &contents.starts_without_copy {
-            recall(key, origin, start);
+            catalog.recall_start(key, origin, start);
         }
 
         // Nothing records what another cluster deletes or compacts, so every segment list so far may be outdated (T6).
-        // That cluster has had a log if the copy has its start, or if this cluster's start has lost its copy.
-        // A new bootstrap thus marks the logs that it finds too, which outdates nothing, because it has no lists yet.
+        // That cluster has had a log if the copy has its start, if this cluster's start has lost its copy, or if the
+        // manifest names it. A new bootstrap thus marks the logs that it finds too, which outdates nothing, because it
+        // has no lists yet.
         if contents.other_bootstrap.is_some() {
             let taken = contents.saved.iter().filter(|it| it.start_origin.is_some_and(|origin| origin != bootstrap));
             let lost = contents.starts_without_copy.keys().filter(|(_, origin)| *origin == bootstrap);
-
-            // Only the start of a partition that was tiered is reported, and every other one is later than this.
-            let outdated = SavedStart::after_tiering(LeaderEpoch(0), Offset(0)).outdating(UNTIL_NEXT_RECOVERY);
-            for key in taken.map(Entry::key).chain(lost.map(|(key, _)| *key)) {
-                recall(key, bootstrap, outdated);
+            let manifests = contents.found.iter().filter_map(FoundLog::tierable_manifest);
+            let used = manifests.filter(|it| owner.has_remote_store && it.other_user(bootstrap).is_some());
+            let keys = taken.map(Entry::key).chain(lost.map(|(key, _)| *key));
+            for key in keys.chain(used.map(|it| (it.topic, it.partition))) {
+                catalog.recall_start(key, bootstrap, SavedStart::UNKNOWN);
             }
         }
     }
-    starts
 }
 
 impl FoundLog {
@@ -203,6 +203,10 @@ impl FoundLog {
         let FoundManifest::Valid(manifest) = self.manifest else { return None };
         let is_in_place = self.stray_topic.is_none_or(|topic| topic == manifest.topic);
         (manifest.partition == self.log.partition && is_in_place).then_some(manifest)
+    }
+
+    fn tierable_manifest(&self) -> Option<Manifest> {
+        self.valid_manifest().filter(|_| Image::can_be_tiered(&self.log.topic))
     }
 
     /// Returns the topic id of a directory that has no valid manifest, if its path or Kafka's two lines give it.
@@ -232,6 +236,7 @@ impl FoundLog {
 
 struct Scan<'a> {
     world: &'a World,
+    owner: &'a LogDirsOwner,
     dirs: &'a [Dir],
     /// The lines that no directory has claimed yet, by partition index and topic name.
     saved: BTreeMap<(PartitionIndex, Arc<str>), Vec<Entry>>,
@@ -268,7 +273,7 @@ impl Scan<'_> {
     }
 
     /// Adds a directory that no checkpoint lists.
-    fn add_unlisted(&mut self, found: &FoundLog, last_run: Option<&RunStamp>, meta: &DirMeta) -> Result<(), LogError> {
+    fn add_unlisted(&mut self, found: &FoundLog, last_run: Option<&RunStamp>) -> Result<(), LogError> {
         let files = &self.dirs[found.disk].files;
         let path = &found.log.path;
         match files.occupant(path)? {
@@ -296,7 +301,7 @@ impl Scan<'_> {
         // A log that the last run created after its last checkpoint has no line yet, and the offsets of a new log are
         // right for it. Any other directory has an unknown past.
         let mut entry = Entry::new(manifest, "".into(), found.disk, found.place());
-        let is_from_last_run = manifest.node == meta.node
+        let is_from_last_run = manifest.node == self.owner.meta.node
             && manifest.generation != Generation::UNKNOWN
             && last_run.is_some_and(|run| run.epoch == manifest.generation.run);
         if !is_from_last_run {
@@ -320,6 +325,16 @@ impl Scan<'_> {
             };
             entry.is_start_unknown = recalled.is_none();
             entry.distrust(LogState::Truncated);
+        }
+
+        // A lost checkpoint may have been the only record of a deletion or a compaction (T6). The log's last user may
+        // have had a store even if this node has none, and an operator can still restore its metadata.
+        if let Some(manifest) = found.tierable_manifest().filter(|_| last_run.is_none()) {
+            let bootstrap = self.owner.meta.bootstrap;
+            let own = self.owner.has_remote_store.then_some(bootstrap);
+            for origin in own.into_iter().chain(manifest.other_user(bootstrap)) {
+                self.catalog.recall_start(entry.key(), origin, SavedStart::UNKNOWN);
+            }
         }
         self.add(found, entry);
         Ok(())
@@ -376,11 +391,17 @@ impl Scan<'_> {
             None => {
                 let path = found.log.path.display();
                 let topic_id = entry.manifest.topic;
+                entry.manifest.last_user = entry.origin.or(Some(found.disk_user));
                 // After a failure, the next start matches the directory by its name again.
                 let error = entry.manifest.write(&*self.dirs[found.disk].gate, &found.log.path).err();
                 let error = error.map(|error| error.to_string());
                 warn!(event = "partition.manifest_replaced", %path, %topic_id, error, "replaced a log's manifest");
             }
+        }
+
+        // The line lacks the origin if the checkpoint was lost, or if an operator has moved a stray back.
+        if entry.place == Place::Top {
+            entry.origin = entry.origin.or(entry.manifest.other_user(self.owner.meta.bootstrap));
         }
         self.catalog.insert(entry);
     }

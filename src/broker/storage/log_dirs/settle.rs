@@ -15,7 +15,7 @@ use super::LogDirs;
 use super::catalog::{CopyId, DiskIndex, Entry, Place, User};
 use crate::base::ids::{LogEnd, Offset, TopicId};
 use crate::broker::storage::copies::{Access, Assignment, Disposition, PartitionKey};
-use crate::log::{Generation, LastShutdown, LogDir, LogError, Occupant, PartitionDirEntry};
+use crate::log::{Generation, LastShutdown, LogDir, LogError, Manifest, Occupant, PartitionDirEntry};
 use crate::metadata::Image;
 use crate::metadata::nodes::Strays;
 use crate::metadata::saved_start::SavedStart;
@@ -143,6 +143,9 @@ impl LogDirs {
             return Vec::new();
         }
 
+        let is_recovering = matches!(assignment, Assignment::Elsewhere(partition) if partition.state.awaits_recovery);
+        let may_be_added = is_recovering && image.topics().get(key.0).is_some();
+
         // All copies are classified together, but only the unused ones on this disk are touched. A hung disk therefore
         // cannot block the work on the others.
         let mut steps = Vec::new();
@@ -157,6 +160,8 @@ impl LogDirs {
                 Disposition::Garbage => Step::Discard,
                 Disposition::Replaced => Step::Archive,
                 Disposition::Kept if entry.place == Place::Stray => continue,
+                // As a stray, another cluster's log could not return if the recovery adds this broker as a replica.
+                Disposition::Kept if may_be_added && entry.manifest.other_user(self.bootstrap).is_some() => continue,
                 Disposition::Kept => Step::SetAside,
                 Disposition::Live { .. } => match image.topics().get(key.0) {
                     Some(topic) if !entry.is_ready_as(&topic.name) => Step::Install(Arc::clone(&topic.name)),
@@ -235,6 +240,14 @@ impl LogDirs {
                 info!(event = "partition.set_aside", %path, "set a replica aside, because it may be needed again");
             }
             Step::Install(name) => {
+                // Any earlier user must be able to see that this cluster has had the log, even without a checkpoint.
+                let manifest = Manifest { last_user: Some(self.bootstrap), ..entry.manifest };
+                if manifest != entry.manifest {
+                    let dir = &self.dirs[entry.disk];
+                    dir.retry_with_spare(|| manifest.write(&*dir.gate, &log.path))?;
+                    self.catalog().update(id, |entry| entry.manifest = manifest);
+                }
+
                 let path = files.partition_path(name, index);
                 if path != log.path {
                     // Only the remains of an interrupted creation may be removed to make room.

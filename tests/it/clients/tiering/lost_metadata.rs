@@ -1,6 +1,7 @@
 //! Tests of remote records whose topic is not tiered according to the metadata, because newer metadata was lost.
 
 use std::fs;
+use std::ops::Range;
 
 use dohle::kafka_wire::messages::metadata::MetadataRequest;
 use serde_json::Value;
@@ -9,6 +10,7 @@ use super::replicas::{move_to, start_three_nodes};
 use super::store::Store;
 use super::topic::{EARLIEST, JOBS, LATEST_TIERED, SEGMENT_SETTINGS, Topic};
 use super::{SETTINGS, claim, wait_for_adoption_request, wait_for_status};
+use crate::accidents::edit_checkpoint;
 use crate::clients::create_topic;
 use crate::clients::mirroring::topics::trim;
 use crate::cluster::Cluster;
@@ -114,6 +116,13 @@ fn restore_quorum(cluster: &mut Cluster, backup: &str) {
     restore_and_restart(cluster, backup);
 }
 
+/// Makes a stopped node's checkpoint look as if the node had never learned that the topic was tiered.
+fn forget_start(cluster: &Cluster, node: usize) {
+    const START_FIELDS: Range<usize> = 10..13;
+    let checkpoint = cluster.partition_dir(node, "checkpoint");
+    edit_checkpoint(&checkpoint, JOBS, |fields| fields[START_FIELDS].copy_from_slice(&["0", "0", "local"]));
+}
+
 /// Waits until this many brokers are unfenced, which they are only after their reports.
 pub(super) fn wait_until_active(cluster: &Cluster, brokers: usize) {
     let count_brokers = || WireClient::connect(cluster.kafka(1)).call(12, &MetadataRequest::default()).brokers.len();
@@ -211,7 +220,7 @@ fn a_follower_saves_a_deletion_after_tiering_was_switched_off() {
     trim(&cluster, JOBS, topic.tail() + 5);
     cluster.stop(1);
     (2..=3).for_each(|node| cluster.kill(node));
-    fs::remove_file(cluster.partition_dir(2, "jobs-0").with_file_name("checkpoint")).unwrap();
+    forget_start(&cluster, 2);
 
     store.bring_back();
     restore_quorum(&mut cluster, &backup);
@@ -287,7 +296,7 @@ fn compact_after_tiering(cluster: &Cluster, store: &Store, topic: &mut Topic) {
     compact(cluster, topic);
 }
 
-pub(super) const IS_OUTDATED: &str = "the topic was compacted, or another cluster has had its disks";
+pub(super) const IS_OUTDATED: &str = "the topic was compacted, another cluster has had its disks, or";
 
 /// Restores two backups from before a compaction, and checks that the leader waits. Also returns the local start.
 fn restore_after_compaction() -> (Store, Cluster, Topic, i64) {
@@ -349,7 +358,7 @@ fn a_replica_that_is_added_later_learns_of_a_compaction_after_tiering() {
     move_to(&cluster, [1, 2, 3]);
     cluster.stop(1);
     (2..=3).for_each(|node| cluster.kill(node));
-    fs::remove_file(cluster.partition_dir(2, "jobs-0").with_file_name("checkpoint")).unwrap();
+    forget_start(&cluster, 2);
 
     store.bring_back();
     restore_quorum(&mut cluster, &backup);
@@ -397,9 +406,9 @@ fn a_list_that_a_compacted_topic_has_ignored_is_not_adopted_when_tiering_is_swit
     topic.append(3);
     topic.wait_for_offset(LATEST_TIERED, topic.tail() - 1);
 
-    // Without the checkpoint, nothing but the store shows that the topic was tiered.
+    // Nothing but the store shows that the topic was tiered.
     cluster.stop(1);
-    fs::remove_file(cluster.partition_dir(1, "jobs-0").with_file_name("checkpoint")).unwrap();
+    forget_start(&cluster, 1);
     let old_segments = store.list_with("log");
     let lists = store.list_with("list");
     let saved_lists: Vec<_> = lists.iter().map(|list| fs::read(list).unwrap()).collect();
@@ -492,6 +501,42 @@ fn deleted_records_stay_deleted_after_older_metadata_is_restored() {
     wait_for_adoption_request(&cluster, "deletes the records from offset 0 to 10");
     claim(&cluster, "remote claim --adopt-uploads --yes");
     topic.wait_for_start(10);
+}
+
+#[test]
+fn a_recovery_waits_for_a_decision_if_a_lost_checkpoint_may_have_had_a_deletion() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+
+    // The deletion is inside a segment, so no list records it.
+    trim(&cluster, JOBS, 5);
+    cluster.stop(1);
+    fs::remove_file(cluster.partition_dir(1, "checkpoint")).unwrap();
+    restore_and_restart(&mut cluster, &backup);
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
+    assert!(topic.try_fetch(0).is_err());
+
+    claim(&cluster, "remote claim --adopt-uploads --yes");
+    topic.wait_for_start(0);
+}
+
+#[test]
+fn a_lost_checkpoint_needs_no_decision_while_the_metadata_is_intact() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[]);
+    let topic = Topic::create_tiered(&cluster, 3);
+    trim(&cluster, JOBS, 5);
+    wait_for_output(&cluster, 1, &format!("topic delete {JOBS} --yes"), 0, "");
+    let directory = cluster.partition_dir(1, "jobs-0");
+    poll_until("the log is set aside", || directory.exists(), |exists| !exists);
+    cluster.stop(1);
+
+    fs::remove_file(cluster.partition_dir(1, "checkpoint")).unwrap();
+    cluster.restart(1);
+    wait_for_output(&cluster, 1, &format!("topic restore {JOBS}"), 0, "");
+    topic.wait_for_start(5);
 }
 
 #[test]

@@ -33,7 +33,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use crate::cluster::{Cluster, LONG_SESSION};
-use crate::health::{dohle, json_at};
+use crate::health::{dohle, join_words, json_at};
 use crate::process::poll_until;
 use crate::security::commands::shell;
 
@@ -67,7 +67,7 @@ fn claim(cluster: &Cluster, command: &str) {
 #[track_caller]
 fn wait_for_adoption_request(cluster: &Cluster, reason: &str) {
     let is_requested = |(_, text): &(Option<i32>, String)| {
-        let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
+        let words = join_words(text);
         words.contains(reason) && words.contains("--adopt-uploads")
     };
     poll_until("a leader waits for the operator", || dohle(cluster, 1, "status"), is_requested);

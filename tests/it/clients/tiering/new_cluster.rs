@@ -14,7 +14,7 @@ use super::{claim, wait_for_adoption_request, wait_for_status};
 use crate::accidents::{CLUSTER_ID, bootstrap_again, delete_metadata};
 use crate::clients::mirroring::topics::trim;
 use crate::cluster::Cluster;
-use crate::health::{dohle, json_at, wait_for_output};
+use crate::health::{dohle, join_words, json_at, wait_for_output};
 use crate::process::poll_until;
 
 /// Replaces the new cluster with a backup of the first one.
@@ -151,6 +151,22 @@ fn a_recovery_waits_for_a_decision_even_if_no_disk_remembers_the_old_cluster() {
 }
 
 #[test]
+fn a_recovery_waits_for_a_decision_if_the_checkpoint_was_lost_before_an_accidental_bootstrap() {
+    let store = Store::new();
+    let mut cluster = store.start_node(&[CLUSTER_ID]);
+    Topic::create_tiered(&cluster, 3);
+    let backup = back_up(&cluster, "backup");
+    trim(&cluster, JOBS, 5);
+    cluster.stop(1);
+    fs::remove_file(cluster.partition_dir(1, "checkpoint")).unwrap();
+
+    bootstrap_again(&mut cluster);
+    wait_for_stray(&cluster);
+    return_to_backup(&mut cluster, &backup);
+    wait_for_adoption_request(&cluster, IS_OUTDATED);
+}
+
+#[test]
 fn an_upload_adopts_no_list_that_a_new_cluster_has_outdated() {
     let store = Store::new();
     let mut cluster = store.start_node(&[CLUSTER_ID]);
@@ -192,8 +208,8 @@ fn remote_records_do_not_return_unasked_after_a_new_cluster_has_purged_the_logs(
     wait_for_adoption_request(&cluster, IS_OUTDATED);
 }
 
-/// Tiers the topic on nodes 1 and 2 of three, and stops node 1. Then raises the leader epoch past those that a new
-/// cluster will use, so that only tiering can keep node 1's log set aside.
+/// Tiers the topic on nodes 1 and 2 of three, and stops node 1. Then raises the leader epoch past the one that follows
+/// node 1's last.
 fn tier_and_stop_first_replica(store: &Store) -> (Cluster, Topic) {
     let mut cluster = start_three_nodes_with(store, &[1, 2], &[CLUSTER_ID]);
     let mut topic = Topic::new(&cluster, JOBS);
@@ -209,9 +225,7 @@ fn tier_and_stop_first_replica(store: &Store) -> (Cluster, Topic) {
     (cluster, topic)
 }
 
-/// Starts a quorum that lacks the other replica. Node 2 may not have been fenced yet, and must not pass for a source.
-fn start_without_node_2(cluster: &mut Cluster, store: &Store) {
-    cluster.configure(1, &[&store.url_setting(), "dohle.log.dir.rebuild.enable=false"]);
+fn start_without_node_2(cluster: &mut Cluster) {
     cluster.launch(3);
     cluster.restart(1);
 }
@@ -238,12 +252,21 @@ fn put_metadata_back_after(cluster: &mut Cluster, change: impl FnOnce(&Cluster))
     move_metadata(&aside, &data);
 }
 
+/// Waits until node 1 reports its log as a stray, and its replica as offline.
+#[track_caller]
+fn wait_until_set_aside(cluster: &Cluster) {
+    let is_reported =
+        |(_, text): &(Option<i32>, String)| join_words(text).contains("records of this replica were moved to");
+    poll_until("the replica is offline", || dohle(cluster, 1, "cluster status"), is_reported);
+    wait_for_stray(cluster);
+    assert!(!cluster.partition_dir(1, "jobs-0").exists());
+}
+
 #[track_caller]
 fn assert_set_aside(cluster: &Cluster, topic: &Topic) {
-    let is_explained = |(_, text): &(Option<i32>, String)| {
-        text.split_whitespace().collect::<Vec<_>>().join(" ").contains("A replica is offline because it was set aside")
-    };
-    poll_until("the replica is offline", || dohle(cluster, 1, &format!("explain partition {JOBS}-0")), is_explained);
+    wait_until_set_aside(cluster);
+    let is_explained = |(_, text): &(Option<i32>, String)| join_words(text).contains("because it was set aside");
+    poll_until("the cause is explained", || dohle(cluster, 1, &format!("explain partition {JOBS}-0")), is_explained);
     assert!(topic.try_fetch(0).is_err());
 }
 
@@ -259,27 +282,56 @@ fn a_recovery_waits_for_a_decision_even_if_the_old_metadata_was_put_back_first()
     cluster.wait_for_event(1, "remote.deletion_missed");
     assert_set_aside(&cluster, &topic);
 
+    // The old cluster could have gone on without the stray, so a recovery alone does not bring it back.
     cluster.stop(1);
+    restore_and_restart(&mut cluster, &backup);
+    assert_set_aside(&cluster, &topic);
+
+    let stray = cluster.partition_dir(1, "stray").join(wait_for_stray(&cluster)).join("jobs-0");
+    cluster.stop(1);
+    fs::rename(stray, cluster.partition_dir(1, "jobs-0")).unwrap();
     restore_and_restart(&mut cluster, &backup);
     wait_for_adoption_request(&cluster, IS_OUTDATED);
 }
 
 #[test]
-fn a_log_that_a_new_cluster_has_compacted_stays_offline_until_the_old_cluster_has_a_leader_to_copy() {
+fn a_log_that_a_new_cluster_has_compacted_stays_offline_until_an_operator_removes_it() {
     let store = Store::new();
     let (mut cluster, topic) = tier_and_stop_first_replica(&store);
     (2..=3).for_each(|node| cluster.stop(node));
     put_metadata_back_after(&mut cluster, |cluster| compact(cluster, &mut topic.clone()));
-    start_without_node_2(&mut cluster, &store);
+    start_without_node_2(&mut cluster);
     assert_set_aside(&cluster, &topic);
 
-    cluster.kill(1);
-    cluster.configure(1, &[&store.url_setting()]);
+    // A leader to copy from changes nothing, because the log may have records that only the new cluster has written.
     cluster.restart(2);
+    topic.wait_for_start(0);
+    cluster.kill(1);
     cluster.restart(1);
-    cluster.wait_for_event(1, "partition.log_archived");
+    wait_until_set_aside(&cluster);
+
+    cluster.stop(1);
+    fs::remove_dir_all(cluster.partition_dir(1, "stray")).unwrap();
+    cluster.restart(1);
     move_to(&cluster, [1, 2]);
     topic.wait_for_start(0);
+}
+
+#[test]
+fn a_log_that_a_new_cluster_has_used_stays_offline_although_the_checkpoint_is_lost() {
+    let store = Store::new();
+    let (mut cluster, topic) = tier_and_stop_first_replica(&store);
+    (2..=3).for_each(|node| cluster.stop(node));
+    put_metadata_back_after(&mut cluster, |cluster| compact(cluster, &mut topic.clone()));
+
+    // The log is in its usual place at the first start, and a stray at the second.
+    cluster.launch(3);
+    for _ in 0..2 {
+        fs::remove_file(cluster.partition_dir(1, "checkpoint")).unwrap();
+        cluster.restart(1);
+        assert_set_aside(&cluster, &topic);
+        cluster.stop(1);
+    }
 }
 
 #[test]
@@ -296,7 +348,7 @@ fn a_log_stays_offline_in_the_old_cluster_even_if_each_cluster_has_deleted_its_t
         poll_until("the log is set aside", || directory.exists(), |exists| !exists);
     });
 
-    start_without_node_2(&mut cluster, &store);
+    start_without_node_2(&mut cluster);
     wait_for_output(&cluster, 1, &format!("topic restore {JOBS}"), 0, "");
     assert_set_aside(&cluster, &topic);
 }
