@@ -117,6 +117,7 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
     let Assignment::Here { partition, is_being_added } = assignment else { return dispositions };
 
     let is_candidate = |copy: &CopyInfo| has_files(copy) && may_use(copy, partition, is_being_added, recovery);
+
     // A copy that may not be used is from another history, so its generation says nothing about this one.
     let generations = || copies.iter().filter(|it| !has_files(it) || is_candidate(it)).map(|copy| copy.generation);
     let newest = generations().max();

@@ -126,10 +126,9 @@ impl LogDirs {
     /// Opens or creates the log directories, at least one of which must be readable, and finds the logs in them.
     /// Blocks on disk I/O.
     pub fn open(world: &World, paths: &[PathBuf], owner: LogDirsOwner) -> Result<Self, LogError> {
-        let saved_ids = saved_ids::read_any(&*world.disk, &owner.data_dir, paths);
-        let (mut dirs, mut disks) = read_disks(world, paths, &owner.meta)?;
-        let catalog = scan::build_catalog(world, &dirs, &mut disks, &owner);
-        let LogDirsOwner { meta, cluster, data_dir, previous_run, .. } = owner;
+        let LogDirsOwner { meta, cluster, data_dir, previous_run, has_remote_store } = owner;
+        let saved_ids = saved_ids::read_any(&*world.disk, &data_dir, paths);
+        let (mut dirs, mut disks) = read_disks(world, paths, &meta)?;
 
         let origin = ClusterIdentity { recovery: RecoveryId::default(), ..cluster };
         let mut stamp = RunStamp { cluster: origin.to_string(), recovery: cluster.recovery.0, ..RunStamp::default() };
@@ -159,7 +158,7 @@ impl LogDirs {
             previous_run,
             has_lost_disk: saved_ids.values().any(|id| dirs.iter().all(|dir| dir.id != Some(*id))),
             has_found_checkpoint: disks.iter().any(|contents| contents.run.is_some()),
-            catalog: Mutex::new(catalog),
+            catalog: Mutex::new(scan::build_catalog(world, &dirs, &mut disks, &meta, has_remote_store)),
             dirs,
             stamp: Mutex::new(stamp),
             session_lock: Mutex::default(),

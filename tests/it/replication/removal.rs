@@ -707,7 +707,9 @@ fn an_adopted_log_keeps_its_start_offset_and_all_later_records() {
     partition.remove_segments(start).unwrap().0.run().unwrap();
     assert!(!files(&machine).keys().any(|path| path.ends_with("00000000000000000000.log")));
 
-    let adopted = start_in(9, &machine, &image_of(OLD, "adopted", led_by_first(&[ME], 1))).replica(OLD);
+    let mut assigned = led_by_first(&[ME], 1);
+    assigned.state.adopted_end = Some(partition.end_with_epoch());
+    let adopted = start_in(9, &machine, &image_of(OLD, "adopted", assigned)).replica(OLD);
     assert!(adopted.epoch_if_leader().is_some(), "the broker should lead");
     let ends = adopted.log_ends();
     assert_eq!((ends.log_start, ends.end), (Offset(50), Offset(60)));

@@ -119,8 +119,8 @@ fn a_log_that_another_cluster_has_used_returns_only_if_an_operator_hands_it_over
         assert_eq!(tiered.map(|copy| classify(&[copy], assignment, NO_RECOVERY)[0]), expected, "{case}, with tiering");
     }
 
-    let beside_own_log: &[Case<'_>] = &[("the stray stays visible", &[stray, intact(2, end(1, 5))], &[Kept, LIVE])];
-    check(Assignment::Here { partition: &partition(None), is_being_added: false }, NO_RECOVERY, beside_own_log);
+    let with_own_log: &[Case<'_>] = &[("the stray stays visible", &[stray, intact(2, end(1, 5))], &[Kept, LIVE])];
+    check(Assignment::Here { partition: &partition(None), is_being_added: false }, NO_RECOVERY, with_own_log);
 }
 
 #[test]

@@ -137,8 +137,11 @@ impl LogDirs {
             self.report_late_starts(image);
         }
 
-        // Make them durable, and mark the logs as open before anything is written to them. Otherwise, a crash in this
-        // run would look like the clean stop of the last one.
+        // The review must be saved before strays are adopted, or a restart would take the adoption for an older one.
+        self.review_recalled_starts(image);
+
+        // Make the conclusions durable, and mark the logs as open before anything is written to them. Otherwise, a
+        // crash in this run would look like the clean stop of the last one.
         self.update_stamp(|stamp| stamp.epoch = me.epoch);
         self.note_metadata(image);
         for (disk, dir) in self.usable() {

@@ -18,7 +18,6 @@ use std::sync::Arc;
 
 use tracing::warn;
 
-use super::LogDirsOwner;
 use super::catalog::{Catalog, DiskIndex, Entry, Place, RecalledStarts, SavedOffsets};
 use super::checkpoint::{self, RunStamp};
 use super::dir::Dir;
@@ -127,14 +126,20 @@ impl DiskContents {
 }
 
 /// Matches the directories of all disks with the lines of all checkpoints.
-pub(super) fn build_catalog(world: &World, dirs: &[Dir], disks: &mut [DiskContents], owner: &LogDirsOwner) -> Catalog {
+pub(super) fn build_catalog(
+    world: &World,
+    dirs: &[Dir],
+    disks: &mut [DiskContents],
+    meta: &DirMeta,
+    has_remote_store: bool,
+) -> Catalog {
     let mut catalog = Catalog::new(dirs.len());
-    recall_starts(&mut catalog, disks, owner);
+    recall_starts(&mut catalog, disks, meta.bootstrap, has_remote_store);
     let mut saved: BTreeMap<(PartitionIndex, Arc<str>), Vec<Entry>> = BTreeMap::new();
     for entry in disks.iter_mut().flat_map(|contents| std::mem::take(&mut contents.saved)) {
         saved.entry((entry.manifest.partition, Arc::clone(&entry.name))).or_default().push(entry);
     }
-    let mut scan = Scan { world, owner, dirs, saved, catalog };
+    let mut scan = Scan { world, meta, has_remote_store, dirs, saved, catalog };
     let mut unmatched: Vec<FoundLog> = disks.iter_mut().flat_map(|it| std::mem::take(&mut it.found)).collect();
 
     // Certain matches come first, so that a less certain one cannot take another directory's line.
@@ -166,8 +171,7 @@ pub(super) fn build_catalog(world: &World, dirs: &[Dir], disks: &mut [DiskConten
 }
 
 /// Gives the catalog the starts in all lines of all checkpoints.
-fn recall_starts(catalog: &mut Catalog, disks: &[DiskContents], owner: &LogDirsOwner) {
-    let bootstrap = owner.meta.bootstrap;
+fn recall_starts(catalog: &mut Catalog, disks: &[DiskContents], bootstrap: BootstrapId, has_remote_store: bool) {
     for contents in disks {
         for entry in &contents.saved {
             catalog.recall_start(entry.key(), entry.start_origin.unwrap_or(bootstrap), entry.offsets.start);
@@ -184,7 +188,7 @@ fn recall_starts(catalog: &mut Catalog, disks: &[DiskContents], owner: &LogDirsO
             let taken = contents.saved.iter().filter(|it| it.start_origin.is_some_and(|origin| origin != bootstrap));
             let lost = contents.starts_without_copy.keys().filter(|(_, origin)| *origin == bootstrap);
             let manifests = contents.found.iter().filter_map(FoundLog::tierable_manifest);
-            let used = manifests.filter(|it| owner.has_remote_store && it.other_user(bootstrap).is_some());
+            let used = manifests.filter(|it| has_remote_store && it.other_user(bootstrap).is_some());
             let keys = taken.map(Entry::key).chain(lost.map(|(key, _)| *key));
             for key in keys.chain(used.map(|it| (it.topic, it.partition))) {
                 catalog.recall_start(key, bootstrap, SavedStart::UNKNOWN);
@@ -236,7 +240,8 @@ impl FoundLog {
 
 struct Scan<'a> {
     world: &'a World,
-    owner: &'a LogDirsOwner,
+    meta: &'a DirMeta,
+    has_remote_store: bool,
     dirs: &'a [Dir],
     /// The lines that no directory has claimed yet, by partition index and topic name.
     saved: BTreeMap<(PartitionIndex, Arc<str>), Vec<Entry>>,
@@ -301,7 +306,7 @@ impl Scan<'_> {
         // A log that the last run created after its last checkpoint has no line yet, and the offsets of a new log are
         // right for it. Any other directory has an unknown past.
         let mut entry = Entry::new(manifest, "".into(), found.disk, found.place());
-        let is_from_last_run = manifest.node == self.owner.meta.node
+        let is_from_last_run = manifest.node == self.meta.node
             && manifest.generation != Generation::UNKNOWN
             && last_run.is_some_and(|run| run.epoch == manifest.generation.run);
         if !is_from_last_run {
@@ -330,8 +335,8 @@ impl Scan<'_> {
         // A lost checkpoint may have been the only record of a deletion or a compaction (T6). The log's last user may
         // have had a store even if this node has none, and an operator can still restore its metadata.
         if let Some(manifest) = found.tierable_manifest().filter(|_| last_run.is_none()) {
-            let bootstrap = self.owner.meta.bootstrap;
-            let own = self.owner.has_remote_store.then_some(bootstrap);
+            let bootstrap = self.meta.bootstrap;
+            let own = self.has_remote_store.then_some(bootstrap);
             for origin in own.into_iter().chain(manifest.other_user(bootstrap)) {
                 self.catalog.recall_start(entry.key(), origin, SavedStart::UNKNOWN);
             }
@@ -401,7 +406,7 @@ impl Scan<'_> {
 
         // The line lacks the origin if the checkpoint was lost, or if an operator has moved a stray back.
         if entry.place == Place::Top {
-            entry.origin = entry.origin.or(entry.manifest.other_user(self.owner.meta.bootstrap));
+            entry.origin = entry.origin.or(entry.manifest.other_user(self.meta.bootstrap));
         }
         self.catalog.insert(entry);
     }
