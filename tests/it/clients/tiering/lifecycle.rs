@@ -13,6 +13,7 @@ use crate::clients::findings::run;
 use crate::clients::mirroring::topics::{set_setting, trim};
 use crate::clients::{create_topic, try_create_topic};
 use crate::cluster::Cluster;
+use crate::health::{dohle, join_words};
 use crate::kafka_api::wire::now;
 use crate::kafka_api::{SET, TOPIC, WireClient, alter, change};
 use crate::process::poll_until;
@@ -29,6 +30,12 @@ fn check_switching_on(cluster: &Cluster, store: &Store) -> Topic {
     let compacted = NewTopic::new("balances", 1, TopicReplication::Fixed(1)).set("cleanup.policy", "compact");
     let refused = try_create_topic(&cluster.client(), &compacted.set(TIERED.0, TIERED.1));
     assert_eq!(refused, Err(("balances".to_owned(), RDKafkaErrorCode::InvalidConfig)));
+    let create = "topic create balances --config cleanup.policy=compact --config remote.storage.enable=true";
+    let (code, error) = dohle(cluster, 1, create);
+    assert!(
+        code != Some(0) && join_words(&error).contains("only supports topics with cleanup.policy=delete"),
+        "{error}"
+    );
 
     create_topic(&cluster.client(), JOBS, (1, 1), &SEGMENT_SETTINGS);
     let mut topic = Topic::new(cluster, JOBS);
