@@ -608,7 +608,10 @@ impl Monitor {
     fn check_joined(&mut self, nodes: &[(usize, Arc<NodeHandle>)]) {
         for (index, epoch, host) in std::mem::take(&mut self.joined) {
             let Some(replica) = self.live_replica(nodes, host, index) else { continue };
-            let end = if self.is_fsync { replica.flushed_end } else { replica.end };
+
+            // A log that is reopened with nothing flushed after its start has the recovery point 0. It needs no flush
+            // for the records before its start, because they are deleted or in the store.
+            let end = if self.is_fsync { replica.flushed_end.max(replica.local_start) } else { replica.end };
             let start = self.epoch_starts.get(&(index, epoch)).copied().unwrap_or_default();
             if end < start {
                 let name = NAMES[host];
