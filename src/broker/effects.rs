@@ -237,7 +237,9 @@ impl Broker {
             self.storage().check_free_space(replica)?;
         }
         // Save the records before the reset begins. From then on, any checkpoint of this disk may give them up.
-        if replica.needs_reset(at, epoch) && at < replica.log_ends().end {
+        // A reset beyond the log's end loses nothing only if those offsets are deleted, and not if they are remote.
+        let remaining_from = replica.remote_log().map_or(at, |remote| remote.start.min(at));
+        if replica.needs_reset(at, epoch) && remaining_from < replica.log_ends().end {
             if replica.has_diverged_from_store() {
                 save_records(self, replica, Offset(0))?;
             } else {

@@ -22,7 +22,7 @@ use crate::metadata::remote::RemoteLog;
 use crate::metadata::saved_start::SavedStart;
 use crate::partition::{
     Partition, PartitionError, RecoveredList, RestartStep, RestartWork, StartState, find_missed_deletion,
-    find_recovered_list,
+    find_recovered_list, find_start_of_reused_log,
 };
 use crate::remote::{RemoteAccess, RemoteError};
 
@@ -180,7 +180,10 @@ impl Restart {
         // then runs again.
         let action = match self.on_worker(|_, partition| find_missed_deletion(partition)).await {
             Some(start) => Some(RemoteAction::AdvanceStart(start)),
-            None if remote.skips_store() => Some(RemoteAction::Confirm { has_ignored_list: false }),
+            None if remote.skips_store() => {
+                let start = self.on_worker(|_, partition| find_start_of_reused_log(partition)).await;
+                Some(start.map_or(RemoteAction::Confirm { has_ignored_list: false }, RemoteAction::GiveUp))
+            }
             None => self.decide_from_store(remote, leader_epoch).await?,
         };
         let Some(action) = action else { return Ok(()) };
@@ -204,13 +207,13 @@ impl Restart {
         if recorded == Some(remote) {
             return Err(StepError::NotCommitted("it has ignored the request".to_owned()));
         }
-        if let RemoteAction::Commit { start, segments: None, .. } = action {
+        if let RemoteAction::GiveUp(start) = action {
             warn!(
                 event = "remote.list_dropped",
                 topic = %self.partition.name,
                 partition = %index,
                 %start,
-                "gave up the remote records that the recovered metadata named, because the store no longer has them"
+                "gave up the recovered metadata's remote records, because they are gone or their offsets were reused"
             );
         } else if let RemoteAction::Commit { version, .. } = action {
             info!(
@@ -236,9 +239,7 @@ impl Restart {
             RecoveredList::Newer { version, segments, start } => {
                 Some(RemoteAction::Commit { previous, version, start, segments: Some(segments) })
             }
-            RecoveredList::Deleted { start } => {
-                previous.map(|version| RemoteAction::Commit { previous, version, start, segments: None })
-            }
+            RecoveredList::GivenUp { start } => Some(RemoteAction::GiveUp(start)),
             RecoveredList::Unchanged => Some(RemoteAction::Confirm { has_ignored_list: false }),
             RecoveredList::Ignored => Some(RemoteAction::Confirm { has_ignored_list: true }),
             RecoveredList::LaterEpoch(epoch) => return Err(StepError::LaterEpoch(epoch)),

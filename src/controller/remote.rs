@@ -39,8 +39,7 @@ pub struct RemoteLogChange {
 /// A change to a remote log. `previous` is the version that the attempt was built on, even that of a removed log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RemoteAction {
-    /// Replaces the segment list. Neither the firm start nor the end falls, except that a recovered log may drop a list
-    /// which the store no longer has. That keeps the version, so that `dohle remote claim` notices if the list returns.
+    /// Replaces the segment list. The end never falls, and the start does only in a recovered log.
     Commit { previous: Option<UploadId>, version: UploadId, start: Offset, segments: Option<RemoteSegments> },
     /// Raises the start. Creates the remote log if there is none, or revives a removed one without its segments.
     AdvanceStart(Offset),
@@ -49,6 +48,9 @@ pub enum RemoteAction {
         /// Whether the store has a newer list that the leader has chosen not to adopt.
         has_ignored_list: bool,
     },
+    /// Drops the segment list of a recovered log, which then has only the leader's records from this start on. The
+    /// version stays, so that `dohle remote claim` notices if the list returns.
+    GiveUp(Offset),
     /// Gives up the remote records of a topic that no longer has `remote.storage.enable=true`.
     Remove { previous: Option<UploadId>, version: UploadId },
 }
@@ -126,16 +128,18 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
     match action {
         RemoteAction::Commit { previous, version, start, segments } => {
             let old = RemoteLog { start: old.firm_start(), ..old };
-            let new = RemoteLog { start: start.max(old.start), version: Some(version), segments, ..Default::default() };
+
+            // Only the leader knows whether the start in recovered metadata applies to the records that it has found.
+            let start = if old.is_recovered() { start } else { start.max(old.start) };
+            let new = RemoteLog { start, version: Some(version), segments, ..Default::default() };
 
             // Another cluster may delete what this one has uploaded to a foreign directory. But lost metadata makes the
             // directory look foreign too, and a recovered log must adopt its newest list before it has a leader.
             let may_commit = conditions.ownership.is_some_and(|it| it != Ownership::Foreign || old.is_recovered());
             let is_next = follows(previous, version) && new.end() >= old.end();
-            let drops_list = is_live && old.is_recovered() && segments.is_none() && new.version == old.version;
 
             // The result of a search that an operator has ended in the meantime would switch tiering on again.
-            let is_accepted = may_commit && !old.skips_store() && new.is_valid() && (is_next || drops_list);
+            let is_accepted = may_commit && !old.skips_store() && new.is_valid() && is_next;
             if is_accepted { Some(new) } else { current }
         }
         RemoteAction::AdvanceStart(start) => {
@@ -145,6 +149,10 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
         }
         RemoteAction::Confirm { has_ignored_list } => {
             current.and_then(|log| confirm(log, has_ignored_list, conditions.index))
+        }
+        RemoteAction::GiveUp(start) => {
+            let new = RemoteLog { start, version: old.version, ..Default::default() };
+            if is_live && old.is_recovered() && new.is_valid() { Some(new) } else { current }
         }
         RemoteAction::Remove { previous, version } => {
             // A recovered log may not know its newest list, whose objects the removal would order deleted.
@@ -295,9 +303,13 @@ mod tests {
         RemoteLog::removed(Some(id(version)))
     }
 
+    fn recovered(log: RemoteLog) -> RemoteLog {
+        log.recovered(LeaderEpoch(3))
+    }
+
     /// Returns a recovered log whose leader has applied a saved start.
     fn raised(log: RemoteLog, start: i64) -> RemoteLog {
-        RemoteLog { start: Offset(start), ..log.recovered() }
+        RemoteLog { start: Offset(start), ..recovered(log) }
     }
 
     fn commit(previous: u64, version: u64, start: i64, end: i64) -> RemoteAction {
@@ -318,21 +330,22 @@ mod tests {
             (live, commit(3, 4, 0, 60), DISABLED, Some(log(4, 10, 60))),
             (live, commit(3, 9, 50, 0), ENABLED, Some(log(9, 50, 0))),
             (Some(removed(3)), commit(3, 4, 2, 5), ENABLED, Some(log(4, 2, 5))),
-            (live.map(RemoteLog::recovered), commit(3, 4, 10, 60), FOREIGN, Some(log(4, 10, 60))),
-            (live.map(RemoteLog::recovered), commit(3, 3, 30, 0), FOREIGN, Some(log(3, 30, 0))),
+            (live.map(recovered), commit(3, 4, 10, 60), FOREIGN, Some(log(4, 10, 60))),
+            (live.map(recovered), RemoteAction::GiveUp(Offset(30)), FOREIGN, Some(log(3, 30, 0))),
+            (Some(recovered(log(0, 70, 0))), RemoteAction::GiveUp(Offset(30)), NO_STORE, Some(log(0, 30, 0))),
             (None, AdvanceStart(Offset(7)), NO_STORE, Some(log(0, 7, 0))),
             (None, AdvanceStart(Offset(-7)), ENABLED, Some(log(0, 0, 0))),
             (live, AdvanceStart(Offset(70)), DISABLED, Some(log(3, 70, 50))),
-            (live.map(RemoteLog::recovered), AdvanceStart(Offset(20)), FOREIGN, Some(raised(log(3, 10, 50), 20))),
+            (live.map(recovered), AdvanceStart(Offset(20)), FOREIGN, Some(raised(log(3, 10, 50), 20))),
             (Some(raised(log(3, 10, 50), 20)), commit(3, 4, 15, 60), FOREIGN, Some(log(4, 15, 60))),
-            (Some(raised(log(3, 10, 50), 20)), commit(3, 4, 5, 60), FOREIGN, Some(log(4, 10, 60))),
-            (Some(raised(log(3, 10, 50), 20).recovered()), commit(3, 4, 15, 60), FOREIGN, Some(log(4, 15, 60))),
-            (Some(removed(3).recovered()), AdvanceStart(Offset(7)), ENABLED, Some(log(3, 7, 0))),
-            (live.map(RemoteLog::recovered), CONFIRM, FOREIGN, live),
+            (Some(raised(log(3, 10, 50), 20)), commit(3, 4, 5, 60), FOREIGN, Some(log(4, 5, 60))),
+            (Some(recovered(raised(log(3, 10, 50), 20))), commit(3, 4, 15, 60), FOREIGN, Some(log(4, 15, 60))),
+            (Some(recovered(removed(3))), AdvanceStart(Offset(7)), ENABLED, Some(log(3, 7, 0))),
+            (live.map(recovered), CONFIRM, FOREIGN, live),
             (Some(RemoteLog::UNKNOWN), CONFIRM, ENABLED, None),
             (Some(RemoteLog::UNKNOWN), CONFIRM, DISABLED, None),
             (Some(RemoteLog::UNKNOWN), IGNORE_LIST, DISABLED, Some(RemoteLog::removed(None))),
-            (Some(log(3, 0, 0).recovered()), CONFIRM, DISABLED, Some(removed(3))),
+            (Some(recovered(log(3, 0, 0))), CONFIRM, DISABLED, Some(removed(3))),
             (live, remove(3, 4), DISABLED, Some(removed(4))),
             (Some(log(0, 7, 0)), remove(0, 4), DISABLED, Some(removed(4))),
         ];
@@ -353,8 +366,8 @@ mod tests {
             ("the version is from the future", live, commit(3, 10, 10, 60), ENABLED),
             ("the end would fall", live, commit(3, 4, 10, 49), ENABLED),
             ("visible records would be dropped", live, commit(3, 4, 49, 0), ENABLED),
-            ("only a recovered log can lack its list", live, commit(3, 3, 30, 0), ENABLED),
-            ("another list was deleted", live.map(RemoteLog::recovered), commit(2, 2, 30, 0), FOREIGN),
+            ("only a recovered log can lack its list", live, RemoteAction::GiveUp(Offset(30)), ENABLED),
+            ("the start is negative", live.map(recovered), RemoteAction::GiveUp(Offset(-1)), FOREIGN),
             ("the directory is foreign", live, commit(3, 4, 10, 60), FOREIGN),
             ("there is no directory", None, commit(0, 4, 0, 60), NO_STORE),
             ("tiering is off", None, commit(0, 4, 0, 60), DISABLED),
@@ -366,7 +379,7 @@ mod tests {
             ("there is no log", None, remove(0, 4), DISABLED),
             ("tiering is on again", live, remove(3, 4), ENABLED),
             ("an upload has won", live, remove(2, 4), DISABLED),
-            ("there may be a newer list", live.map(RemoteLog::recovered), remove(3, 4), DISABLED),
+            ("there may be a newer list", live.map(recovered), remove(3, 4), DISABLED),
         ];
         for (reason, current, action, conditions) in cases {
             assert_eq!(next_log(current, action, conditions), current, "{reason}: {action:?}");

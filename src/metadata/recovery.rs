@@ -55,8 +55,12 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
             // The cluster from which this metadata was saved may only be stopped, and may need its objects again.
             MetadataRecord::Remote(RemoteRecord::StoreSet(store)) => *store = Arc::new(store.surrendered()),
             // The lost metadata may have committed newer segment lists, and the brokers may have deleted their copies.
-            MetadataRecord::Remote(RemoteRecord::LogsChanged { logs, .. }) => {
-                logs.iter_mut().filter_map(|(_, log)| log.as_mut()).for_each(|log| *log = log.recovered());
+            MetadataRecord::Remote(RemoteRecord::LogsChanged { topic, logs }) => {
+                for (index, log) in logs {
+                    let partition = image.topics().get(*topic).and_then(|topic| topic.partition(*index));
+                    let leader_epoch = partition.map(|partition| partition.state.leader_epoch).unwrap_or_default();
+                    *log = log.map(|log| log.recovered(leader_epoch));
+                }
             }
             _ => {}
         }

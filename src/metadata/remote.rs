@@ -71,6 +71,8 @@ pub struct LogRecovery {
     /// The start in the recovered metadata. An adopted list can lower the start to this offset, because the list may
     /// have records of a later epoch, to which the saved start does not apply.
     pub recovered_start: Offset,
+    /// The partition's leader epoch in the recovered metadata, which neither deletes nor replaces any later record.
+    pub recovered_epoch: LeaderEpoch,
     /// The latest start that a replica has reported since the recovery.
     pub saved_start: SavedStart,
     /// Whether an operator has given up the remote records. The leader then only applies the saved start.
@@ -84,7 +86,12 @@ impl RemoteLog {
         version: None,
         segments: None,
         is_removed: false,
-        recovery: Some(LogRecovery { recovered_start: Offset(0), saved_start: SavedStart::NONE, skips_store: false }),
+        recovery: Some(LogRecovery {
+            recovered_start: Offset(0),
+            recovered_epoch: LeaderEpoch(0),
+            saved_start: SavedStart::NONE,
+            skips_store: false,
+        }),
     };
 
     pub(crate) fn removed(version: Option<UploadId>) -> Self {
@@ -107,7 +114,7 @@ impl RemoteLog {
         self.recovery.is_some_and(|recovery| recovery.skips_store)
     }
 
-    /// Returns the offset below which a new segment list cannot lower the start.
+    /// Returns the start without the saved start that a leader may have applied since a recovery.
     pub(crate) fn firm_start(&self) -> Offset {
         self.recovery.map_or(self.start, |recovery| recovery.recovered_start)
     }
@@ -120,10 +127,13 @@ impl RemoteLog {
         may_be_outdated || saved.offset > self.start.max(reported.offset)
     }
 
-    /// Returns this log as it is after a recovery. An earlier order to skip the store may be out of date.
-    pub(crate) fn recovered(self) -> Self {
-        let earlier = self.recovery.unwrap_or_default();
-        let recovery = LogRecovery { recovered_start: self.firm_start(), skips_store: false, ..earlier };
+    /// Returns this log as it is after a recovery of metadata in which its partition has `leader_epoch`.
+    pub(crate) fn recovered(self, leader_epoch: LeaderEpoch) -> Self {
+        let recovery = match self.recovery {
+            // The log is still that of an earlier recovery. An order to skip the store may be out of date.
+            Some(earlier) => LogRecovery { skips_store: false, ..earlier },
+            None => LogRecovery { recovered_start: self.start, recovered_epoch: leader_epoch, ..Default::default() },
+        };
         Self { recovery: Some(recovery), ..self }
     }
 
@@ -159,7 +169,10 @@ impl RemoteLog {
             u32::from(self.skips_store()) << 2 | u32::from(self.is_removed) << 1 | u32::from(self.is_recovered());
         let digest = Digest::new(DigestKind::RemoteLog).bytes(&topic.0.0).pair(index.0 as u32, flags);
         let digest = digest.word(self.start.0 as u64);
-        let digest = self.recovery.map_or(digest, |it| it.saved_start.digest(digest.word(it.recovered_start.0 as u64)));
+        let digest = self.recovery.map_or(digest, |recovery| {
+            let digest = digest.word(recovery.recovered_start.0 as u64).word(recovery.recovered_epoch.0 as u64);
+            recovery.saved_start.digest(digest)
+        });
         let digest = self.version.map_or(digest, |id| digest.word(id.index.0).word(id.nonce));
         let Some(segments) = self.segments else { return digest };
 

@@ -111,6 +111,7 @@ pub(crate) fn encode_log(log: RemoteLog) -> proto::RemoteLog {
         is_removed: log.is_removed,
         recovery: log.recovery.map(|recovery| proto::LogRecovery {
             recovered_start: recovery.recovered_start.0,
+            recovered_epoch: recovery.recovered_epoch.0,
             saved_start: encode_saved_start(recovery.saved_start),
             skips_store: recovery.skips_store,
         }),
@@ -125,6 +126,7 @@ pub(crate) fn decode_log(it: proto::RemoteLog) -> RemoteLog {
         is_removed: it.is_removed,
         recovery: it.recovery.map(|recovery| LogRecovery {
             recovered_start: Offset(recovery.recovered_start),
+            recovered_epoch: LeaderEpoch(recovery.recovered_epoch),
             saved_start: decode_saved_start(recovery.saved_start),
             skips_store: recovery.skips_store,
         }),

@@ -44,7 +44,9 @@ pub use roles::throttle::ReassignmentThrottle;
 pub use settings::{CleanupPolicy, FlushPolicy, TieringSettings, TopicSettings};
 pub use state::Partition;
 pub(crate) use state::SendQueue;
-pub(crate) use tiering::adoption::{RecoveredList, find_adoptable_list, find_missed_deletion, find_recovered_list};
+pub(crate) use tiering::adoption::{
+    RecoveredList, find_adoptable_list, find_missed_deletion, find_recovered_list, find_start_of_reused_log,
+};
 pub use tiering::export::{ExportError, SegmentExport};
 pub(crate) use tiering::lead_state::TieringOutcome;
 pub use tiering::lead_state::{TieringJob, TieringJobKind, TieringStatus};

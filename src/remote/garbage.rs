@@ -30,7 +30,7 @@ pub(super) fn is_needed(part: Part, log: RemoteLog, store: &RemoteStore, owner: 
 mod tests {
     use super::*;
     use crate::base::clock::WallMillis;
-    use crate::base::ids::{MetadataIndex, NodeId};
+    use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId};
     use crate::metadata::remote::RemoteSegments;
 
     #[test]
@@ -46,7 +46,7 @@ mod tests {
             ("a visible segment", segment(50), log, 0, true),
             ("a segment before the start", segment(20), log, 0, false),
             ("the log has no segments", segment(50), RemoteLog::default(), 0, false),
-            ("the log is recovered", segment(50), log.recovered(), 0, false),
+            ("the log is recovered", segment(50), log.recovered(LeaderEpoch(0)), 0, false),
             ("a round is in progress", segment(50), log, 1, true),
             ("the metadata is outdated", Part::List(id(7)), log, 2, false),
         ] {

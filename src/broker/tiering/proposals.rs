@@ -114,7 +114,7 @@ fn has_taken_effect(action: RemoteAction, log: Option<RemoteLog>) -> bool {
             log.is_some_and(|log| log.version == Some(version))
         }
         RemoteAction::AdvanceStart(start) => log.is_some_and(|log| !log.is_removed && log.start >= start),
-        RemoteAction::Confirm { .. } => log.is_none_or(|log| !log.is_recovered()),
+        RemoteAction::Confirm { .. } | RemoteAction::GiveUp(_) => log.is_none_or(|log| !log.is_recovered()),
     }
 }
 

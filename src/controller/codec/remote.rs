@@ -126,6 +126,7 @@ fn encode_change(change: &RemoteLogChange) -> proto::RemoteLogChange {
         }),
         RemoteAction::AdvanceStart(start) => Step::AdvanceStart(start.0),
         RemoteAction::Confirm { has_ignored_list } => Step::Confirm(proto::ConfirmRemoteLog { has_ignored_list }),
+        RemoteAction::GiveUp(start) => Step::GiveUp(start.0),
         RemoteAction::Remove { previous, version } => Step::Remove(proto::RemoveRemoteLog {
             previous: previous.map(encode_upload_id),
             version: Some(encode_upload_id(version)),
@@ -151,6 +152,7 @@ fn decode_change(change: proto::RemoteLogChange) -> Result<RemoteLogChange, Malf
         },
         Step::AdvanceStart(start) => RemoteAction::AdvanceStart(Offset(start)),
         Step::Confirm(it) => RemoteAction::Confirm { has_ignored_list: it.has_ignored_list },
+        Step::GiveUp(start) => RemoteAction::GiveUp(Offset(start)),
         Step::Remove(it) => RemoteAction::Remove {
             previous: it.previous.map(decode_upload_id),
             version: decode_upload_id(it.version.ok_or(no_version)?),

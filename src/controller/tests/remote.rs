@@ -571,11 +571,12 @@ fn a_recovery_doubts_every_remote_log_and_deletes_nothing() {
     site.delete(deleted);
     let log = site.log(orders).unwrap();
     let store = RemoteStore { ownership: Ownership::Foreign, is_claim_verified: true, ..site.store() };
+    let leader_epoch = site.world.image.topics().get(orders).unwrap().partition(FIRST).unwrap().state.leader_epoch;
 
     site.world.recover(&[]);
     let image = site.world.image.clone();
     let logs: Vec<RemoteLog> = image.remote().logs_of(orders).map(|(_, log)| log).collect();
-    assert_eq!(logs, [log.recovered(), RemoteLog::UNKNOWN]);
+    assert_eq!(logs, [log.recovered(leader_epoch), RemoteLog::UNKNOWN]);
     assert_eq!((site.log(plain), image.is_tiered(plain)), (Some(RemoteLog::UNKNOWN), false));
     assert_eq!((site.log(deleted), site.purged(), site.store()), (None, vec![], store));
     assert_eq!(snapshot::rebuild(image.applied(), image.hash(), snapshot::records(&image)).ok().as_ref(), Some(&image));
@@ -714,7 +715,7 @@ fn a_topic_from_a_backup_continues_above_its_remote_epochs() {
     let id = TopicId(text_id("orders"));
     let version = Some(site.new_id());
     let log = RemoteLog { start: Offset(2), version, segments: Some(segments(50)), ..Default::default() };
-    site.apply(&restore_from_backup("orders", id, log.recovered()));
+    site.apply(&restore_from_backup("orders", id, log.recovered(LeaderEpoch(0))));
     assert_eq!((site.log(id), site.state(id).leader_epoch, site.state(id).isr.len()), (Some(log), LeaderEpoch(5), 2));
 
     // A late duplicate does not undo an upload.

@@ -142,7 +142,7 @@ mod tests {
             ("ends with the remote log", log(40, 100, 3), remote(0), None),
             ("wholly tiered", log(100, 100, 3), remote(0), None),
             ("only the tail", in_transaction(log(100, 120, 4)), remote(0), None),
-            ("recovered", log(0, 120, 3), remote(0).recovered(), Some(Adopt)),
+            ("recovered", log(0, 120, 3), remote(0).recovered(LeaderEpoch(0)), Some(Adopt)),
             ("restored", reset_at(0), remote(0), Some(Reset(Offset(100)))),
             ("one record short", log(0, 99, 3), remote(0), Some(Reset(Offset(100)))),
             ("longer but diverged", log(0, 120, 2), remote(0), Some(Reset(Offset(0)))),

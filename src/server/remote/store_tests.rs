@@ -186,7 +186,7 @@ async fn a_sweep_deletes_nothing_unless_the_directory_is_still_its_own() {
         assert_eq!(fixture.sweep(&[log], Some(owned_store())).await, (0, None));
         fixture.put(&removed);
     }
-    assert_eq!(fixture.sweep(&[log.recovered()], Some(owned_store())).await, (0, None));
+    assert_eq!(fixture.sweep(&[log.recovered(LeaderEpoch(0))], Some(owned_store())).await, (0, None));
     assert_eq!(fixture.keys("topics/"), before);
 }
 

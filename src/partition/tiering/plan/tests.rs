@@ -375,7 +375,7 @@ fn the_metadata_changes_only_when_that_loses_nothing_by_accident() {
 #[test]
 fn a_recovered_remote_log_is_left_alone() {
     let case = Case::behind().retaining(expiring(600)).retaining_locally(expiring(600));
-    let plan = case.with(|case| case.remote = case.remote.map(RemoteLog::recovered)).plan();
+    let plan = case.with(|case| case.remote = case.remote.map(|log| log.recovered(LeaderEpoch(0)))).plan();
     assert_eq!((plan.start.0, plan.local_start.0, plan.change, plan.transfer), (0, 300, None, None));
 }
 

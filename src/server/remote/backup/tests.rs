@@ -204,7 +204,7 @@ fn a_backup_records_whether_its_cluster_may_be_a_clone() {
 #[test]
 fn recovered_metadata_does_not_replace_a_backup() {
     let mut image = source_image();
-    set_log(&mut image, INPUT, uploaded_to(10).recovered());
+    set_log(&mut image, INPUT, uploaded_to(10).recovered(LeaderEpoch(0)));
     assert!(Catalog::of(&image, &|_| WEEK).is_err());
 }
 

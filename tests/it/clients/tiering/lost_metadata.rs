@@ -111,7 +111,7 @@ fn a_recovery_that_lacks_the_url_of_the_store_hides_no_remote_record() {
 }
 
 /// Restores a backup on the first of three stopped nodes, whose quorum is lost. Starts only that node.
-fn restore_quorum(cluster: &mut Cluster, backup: &str) {
+pub(super) fn restore_quorum(cluster: &mut Cluster, backup: &str) {
     (1..=3).for_each(|node| fs::remove_dir_all(cluster.data_directory(node).join("metadata")).unwrap());
     restore_and_restart(cluster, backup);
 }

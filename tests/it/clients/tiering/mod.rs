@@ -24,6 +24,7 @@ mod readers;
 mod refused_claims;
 mod replicas;
 mod restore;
+mod reused_offsets;
 mod store;
 mod topic;
 mod transactions;

@@ -210,7 +210,7 @@ fn remote_records_do_not_return_unasked_after_a_new_cluster_has_purged_the_logs(
 
 /// Tiers the topic on nodes 1 and 2 of three, and stops node 1. Then raises the leader epoch past the one that follows
 /// node 1's last.
-fn tier_and_stop_first_replica(store: &Store) -> (Cluster, Topic) {
+pub(super) fn tier_and_stop_first_replica(store: &Store) -> (Cluster, Topic) {
     let mut cluster = start_three_nodes_with(store, &[1, 2], &[CLUSTER_ID]);
     let mut topic = Topic::new(&cluster, JOBS);
     topic.append(3);
@@ -232,7 +232,7 @@ fn start_without_node_2(cluster: &mut Cluster) {
 
 /// Lets a new cluster on node 1 adopt the topic and run `change`. Then puts the old metadata back, without a recovery.
 /// All nodes are stopped before and afterwards.
-fn put_metadata_back_after(cluster: &mut Cluster, change: impl FnOnce(&Cluster)) {
+pub(super) fn put_metadata_back_after(cluster: &mut Cluster, change: impl FnOnce(&Cluster)) {
     let data = cluster.data_directory(1);
     let aside = data.join("aside");
     fs::create_dir(&aside).unwrap();
@@ -254,7 +254,7 @@ fn put_metadata_back_after(cluster: &mut Cluster, change: impl FnOnce(&Cluster))
 
 /// Waits until node 1 reports its log as a stray, and its replica as offline.
 #[track_caller]
-fn wait_until_set_aside(cluster: &Cluster) {
+pub(super) fn wait_until_set_aside(cluster: &Cluster) {
     let is_reported =
         |(_, text): &(Option<i32>, String)| join_words(text).contains("records of this replica were moved to");
     poll_until("the replica is offline", || dohle(cluster, 1, "cluster status"), is_reported);

@@ -1,0 +1,151 @@
+//! Tests of recoveries in which a log and the store have different acknowledged records at the same offsets.
+
+use std::fs;
+
+use super::lost_metadata::{IS_OUTDATED, SWITCH_OFF, back_up, restore_quorum, wait_for_stray};
+use super::new_cluster::{put_metadata_back_after, tier_and_stop_first_replica, wait_until_set_aside};
+use super::replicas::{move_to, start_three_nodes};
+use super::store::Store;
+use super::topic::{JOBS, LATEST, Topic};
+use super::{claim, wait_for_adoption_request};
+use crate::clients::mirroring::topics::trim;
+use crate::cluster::Cluster;
+use crate::health::{dohle, join_words, wait_for_output};
+use crate::process::poll_until;
+
+/// The offset from which the two clusters have written different records.
+const FORK: i64 = 30;
+
+/// The local start of the log that the new cluster has adopted.
+const ADOPTED_START: i64 = 20;
+
+/// Two histories of the topic. Node 1 has the new cluster's log as a stray, and node 2 has the original's.
+struct Fork {
+    cluster: Cluster,
+    /// Its records up to offset 50 are in the store.
+    original: Topic,
+    adopted: Topic,
+}
+
+impl Fork {
+    /// Lets a new cluster append `batches`, and then the original three. Leaves the original running.
+    fn write(store: &Store, batches: usize) -> Self {
+        let (mut cluster, mut original) = tier_and_stop_first_replica(store);
+        (2..=3).for_each(|node| cluster.stop(node));
+        let mut adopted = original.clone();
+        put_metadata_back_after(&mut cluster, |_| adopted.append(batches));
+
+        (2..=3).for_each(|node| cluster.launch(node));
+        cluster.restart(1);
+        wait_until_set_aside(&cluster);
+        original.diverge();
+        original.append(3);
+        original.wait_until_tiered();
+        Self { cluster, original, adopted }
+    }
+
+    /// Stops the cluster, moves the stray back, and recovers with the latest metadata.
+    fn recover(&mut self) {
+        let cluster = &mut self.cluster;
+        let backup = back_up(cluster, "backup");
+        let stray = cluster.partition_dir(1, "stray").join(wait_for_stray(cluster)).join("jobs-0");
+        (1..=3).for_each(|node| cluster.kill(node));
+        fs::rename(stray, cluster.partition_dir(1, "jobs-0")).unwrap();
+        restore_quorum(cluster, &backup);
+        (2..=3).for_each(|node| cluster.restart(node));
+    }
+
+    fn describe_reuse(&self) -> String {
+        format!("the leader's records from offset {FORK} to {} are newer", self.adopted.end())
+    }
+
+    /// Checks that the partition has exactly the records of `topic` from `start` on, and that both replicas agree.
+    #[track_caller]
+    fn assert_kept(&self, topic: &Topic, start: i64) {
+        for replicas in [[1, 2], [2, 1]] {
+            move_to(&self.cluster, replicas);
+            topic.wait_for_start(start);
+            topic.wait_for_offset(LATEST, topic.end());
+
+            // The histories differ only in their timestamps.
+            let timestamp = topic.timestamp_of(FORK);
+            let look_up = || topic.try_look_up(timestamp).map(|found| (found.offset, found.timestamp));
+            poll_until("the record is this history's", look_up, |found| *found == Ok((FORK, timestamp))).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_claim_does_not_replace_the_records_of_a_new_cluster_but_removing_the_lists_keeps_them() {
+    let store = Store::new();
+    let mut fork = Fork::write(&store, 1);
+    fork.recover();
+    let reason = fork.describe_reuse();
+    wait_for_adoption_request(&fork.cluster, &reason);
+
+    claim(&fork.cluster, "remote claim --adopt-uploads --yes");
+    let is_only_reason = |(_, text): &(Option<i32>, String)| {
+        let words = join_words(text);
+        words.contains(&reason) && !words.contains(IS_OUTDATED)
+    };
+    poll_until("the leader still waits", || dohle(&fork.cluster, 1, "status"), is_only_reason);
+
+    store.list_with("list").iter().for_each(|list| fs::remove_file(list).unwrap());
+    fork.assert_kept(&fork.adopted, ADOPTED_START);
+}
+
+#[test]
+fn switching_tiering_off_keeps_the_records_of_a_new_cluster() {
+    let store = Store::new();
+    let mut fork = Fork::write(&store, 4);
+    fork.recover();
+    wait_for_adoption_request(&fork.cluster, &fork.describe_reuse());
+
+    wait_for_output(&fork.cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
+    fork.assert_kept(&fork.adopted, ADOPTED_START);
+}
+
+#[test]
+fn removing_the_log_of_a_new_cluster_keeps_the_records_in_the_store() {
+    let store = Store::new();
+    let mut fork = Fork::write(&store, 4);
+    fork.recover();
+    wait_for_adoption_request(&fork.cluster, &fork.describe_reuse());
+
+    fork.cluster.stop(1);
+    fs::remove_dir_all(fork.cluster.partition_dir(1, "jobs-0")).unwrap();
+    fork.cluster.restart(1);
+    wait_for_adoption_request(&fork.cluster, IS_OUTDATED);
+    claim(&fork.cluster, "remote claim --adopt-uploads --yes");
+    fork.assert_kept(&fork.original, 0);
+}
+
+#[test]
+fn a_deletion_in_the_original_does_not_hide_the_records_of_a_new_cluster() {
+    let store = Store::new();
+    let mut fork = Fork::write(&store, 1);
+    trim(&fork.cluster, JOBS, 55);
+    fork.recover();
+    fork.assert_kept(&fork.adopted, FORK);
+}
+
+#[test]
+fn a_replica_that_has_missed_a_recovery_saves_its_records_before_it_skips_to_the_local_start() {
+    let store = Store::new();
+    let mut cluster = start_three_nodes(&store, &[1, 2]);
+    let mut topic = Topic::new(&cluster, JOBS);
+    topic.append(1);
+    cluster.stop(2);
+    topic.append(2);
+    topic.wait_until_tiered();
+
+    // Node 2 cannot compare its records with those in the store, so they may be another history's.
+    let backup = back_up(&cluster, "backup");
+    [1, 3].into_iter().for_each(|node| cluster.kill(node));
+    restore_quorum(&mut cluster, &backup);
+    cluster.launch(3);
+    cluster.launch(2);
+    cluster.wait_for_event(2, "partition.records_saved");
+    move_to(&cluster, [2, 1]);
+    topic.wait_for_start(0);
+}
