@@ -39,7 +39,7 @@ pub struct RemoteLogChange {
 /// A change to a remote log. `previous` is the version that the attempt was built on, even that of a removed log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RemoteAction {
-    /// Replaces the segment list. The end never falls, and the start does only in a recovered log.
+    /// Replaces the segment list. Neither the start nor the end falls, except in a recovered log.
     Commit { previous: Option<UploadId>, version: UploadId, start: Offset, segments: Option<RemoteSegments> },
     /// Raises the start. Creates the remote log if there is none, or revives a removed one without its segments.
     AdvanceStart(Offset),
@@ -127,16 +127,15 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
     };
     match action {
         RemoteAction::Commit { previous, version, start, segments } => {
-            let old = RemoteLog { start: old.firm_start(), ..old };
-
-            // Only the leader knows whether the start in recovered metadata applies to the records that it has found.
-            let start = if old.is_recovered() { start } else { start.max(old.start) };
+            // Only the leader knows whether the offsets in recovered metadata apply to the records that it has found.
+            let (min_start, min_end) = if old.is_recovered() { Default::default() } else { (old.start, old.end()) };
+            let start = start.max(min_start);
             let new = RemoteLog { start, version: Some(version), segments, ..Default::default() };
 
             // Another cluster may delete what this one has uploaded to a foreign directory. But lost metadata makes the
             // directory look foreign too, and a recovered log must adopt its newest list before it has a leader.
             let may_commit = conditions.ownership.is_some_and(|it| it != Ownership::Foreign || old.is_recovered());
-            let is_next = follows(previous, version) && new.end() >= old.end();
+            let is_next = follows(previous, version) && new.end() >= min_end;
 
             // The result of a search that an operator has ended in the meantime would switch tiering on again.
             let is_accepted = may_commit && !old.skips_store() && new.is_valid() && is_next;
@@ -332,6 +331,7 @@ mod tests {
             (Some(removed(3)), commit(3, 4, 2, 5), ENABLED, Some(log(4, 2, 5))),
             (live.map(recovered), commit(3, 4, 10, 60), FOREIGN, Some(log(4, 10, 60))),
             (live.map(recovered), RemoteAction::GiveUp(Offset(30)), FOREIGN, Some(log(3, 30, 0))),
+            (Some(recovered(log(0, 70, 0))), commit(0, 4, 30, 40), FOREIGN, Some(log(4, 30, 40))),
             (Some(recovered(log(0, 70, 0))), RemoteAction::GiveUp(Offset(30)), NO_STORE, Some(log(0, 30, 0))),
             (None, AdvanceStart(Offset(7)), NO_STORE, Some(log(0, 7, 0))),
             (None, AdvanceStart(Offset(-7)), ENABLED, Some(log(0, 0, 0))),

@@ -119,6 +119,12 @@ impl RemoteLog {
         self.recovery.map_or(self.start, |recovery| recovery.recovered_start)
     }
 
+    /// Returns the leader epoch in the recovered metadata, and the end of what that had uploaded or deleted.
+    pub(crate) fn recovered_end(&self) -> Option<(LeaderEpoch, Offset)> {
+        let recovery = self.recovery?;
+        Some((recovery.recovered_epoch, Self { start: recovery.recovered_start, ..*self }.end()))
+    }
+
     /// Returns whether `saved` may remove records that neither this log nor the reports for its leader have removed.
     pub(crate) fn lacks_deletion(&self, saved: SavedStart) -> bool {
         let reported = self.recovery.unwrap_or_default().saved_start;

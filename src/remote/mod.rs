@@ -55,9 +55,9 @@
 //!   records agree with those of the local log and of the current list, where they have the same offset in the same
 //!   epoch. A compacted topic ignores a list whose offsets are all in the local log, and no upload adopts it later.
 //!
-//!   The leader's log may have records that are newer than the recovered metadata, at offsets which that metadata has
-//!   used. The recovered start does not apply to them. If the store has other records there, the leader waits until
-//!   an operator has removed either the lists or the log, or has switched tiering off.
+//!   A later leader may have *reused* offsets that the recovered metadata has uploaded or deleted. The recovered start
+//!   does not apply to its records. If the leader's log has reused the offsets of the current list, or of an outdated
+//!   one (see below), it waits until an operator has removed the lists or the log, or has switched tiering off.
 //!
 //!   Every replica saves the start in its checkpoint, and a leader does so before it acknowledges DeleteRecords. Once
 //!   tiering is off, followers get each deletion from their leader instead of the metadata. Every broker reports its

@@ -196,9 +196,14 @@ impl Partition {
         state.leader_hint.filter(|_| matches!(state.role, Role::Following(_)))
     }
 
-    /// Returns the leader epoch of the latest unclean election, if there was one and this replica leads or follows.
+    /// Returns the leader epoch of the latest unclean election, if there was one and this replica leads, follows or is
+    /// waiting to lead.
     pub(crate) fn unclean_epoch(&self) -> Option<LeaderEpoch> {
-        match &self.lock().role {
+        let state = self.lock();
+        if let Some(assignment) = &state.awaited_lead {
+            return assignment.unclean_epoch;
+        }
+        match &state.role {
             Role::Leading(leader) => leader.core.unclean_epoch(),
             Role::Following(follower) => follower.core.unclean_epoch(),
             _ => None,

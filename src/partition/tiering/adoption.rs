@@ -78,20 +78,18 @@ pub(crate) fn find_missed_deletion(partition: &Partition) -> Option<Offset> {
 /// records, and its log has other records at their offsets. Takes the partition lock.
 pub(crate) fn find_start_of_reused_log(partition: &Partition) -> Option<Offset> {
     let history = LogHistory::of(partition);
-    history.find_reused_offset().and_then(|_| history.start_without_list())
+    history.find_reused_offset().and(history.start_without_list())
 }
 
-/// Returns the reason to wait if the recovered remote log would replace records that a later leader has written (T6).
+/// Returns the reason to wait if a list and the leader's log have different acknowledged records at these offsets (T6).
 /// No claim ends this wait, because a claim applies to all partitions, and may have been meant for another one.
-fn describe_reuse(history: &LogHistory) -> Option<String> {
-    let first = history.find_reused_offset()?;
-    let end = history.end;
-    Some(format!(
-        "the leader's records from offset {first} to {end} are newer than the recovered metadata, which has other \
-         records from there on in the store, so only one of the two can stay; to keep the leader's, move the \
-         partition's .list objects out of the store; to keep the store's, stop the broker and move the replica out of \
-         its log directory"
-    ))
+fn describe_reuse(key: PartitionKey, version: UploadId, Range { start, end }: Range<Offset>) -> String {
+    let list = object_key(key, version, ObjectKind::List);
+    format!(
+        "the leader's records from offset {start} to {end} have taken the offsets of older ones in {list}, and only \
+         one of the two can stay; to keep the leader's, move the partition's .list objects out of the store; to keep \
+         the store's, stop the broker and move the replica out of its log directory"
+    )
 }
 
 /// Returns the reason to wait if `log` would serve records that may have been removed since, unless an operator has
@@ -134,10 +132,12 @@ pub(crate) async fn find_recovered_list(
     let known_start = history.known_start(newer.as_ref().map_or(&[][..], |(list, _)| &list.epochs));
 
     // A recovered log without records has only its start, which must not hide the records of a later leader.
+    let reused = history.find_reused_offset().filter(|_| newer.is_none());
     let has_records = history.remote.is_some_and(|remote| remote.has_records());
-    let is_useless = listed_end.is_none() || (!has_records && history.find_reused_offset().is_some());
+    let is_useless = listed_end.is_none() || (reused.is_some() && !has_records);
     let start_without_list = history.start_without_list().filter(|_| is_useless);
-    let reuse = describe_reuse(&history).filter(|_| newer.is_none() && start_without_list.is_none());
+    let current = history.remote.and_then(|remote| remote.version).filter(|_| !is_useless);
+    let reuse = current.zip(reused).map(|(version, first)| describe_reuse(key, version, first..history.end));
 
     // `served` is the remote log whose records clients could read once the recovery has ended.
     let (found, served) = match (newer, start_without_list) {
@@ -264,7 +264,18 @@ async fn choose_list(
             read => read?,
         };
         let verdict = takeovers.check(bucket, key, &list).await?;
-        if verdict == ListVerdict::Rejected || !history.accepts(&list, segments.end, must_continue) {
+        if verdict == ListVerdict::Rejected {
+            continue;
+        }
+
+        // In one cluster, only an unclean election replaces a list's records, and that has given them up.
+        if let Some(first) = history.find_later_record(segments.last_epoch, segments.end) {
+            if !must_continue && history.saved_start.outdates(list.version) {
+                return Err(RemoteError::Undecided(describe_reuse(key, list.version, first..history.end)));
+            }
+            continue;
+        }
+        if !history.accepts(&list, segments.end, must_continue) {
             continue;
         }
         if let Some(committed) = &committed
@@ -386,7 +397,8 @@ impl LogHistory {
     /// segment list with these epochs.
     fn known_start(&self, list_epochs: &[EpochStart]) -> Offset {
         let Some(remote) = self.remote else { return self.start };
-        let limit = |start: Offset| self.find_reused_offset().map_or(start, |reused| start.min(reused));
+        let reused = [self.find_reused_offset(), self.find_reused_in_list(list_epochs)];
+        let limit = |start: Offset| reused.into_iter().flatten().fold(start, Offset::min);
 
         // Metadata that has later records is more recent than the saved start.
         if remote.segments.is_some_and(|segments| segments.last_epoch > self.saved_start.leader_epoch) {
@@ -401,12 +413,22 @@ impl LogHistory {
     /// The leaders of a tiered partition never assign such an offset again. Another cluster that has adopted the log
     /// does, and so can an unclean election once tiering is off. Both records may then have been acknowledged.
     fn find_reused_offset(&self) -> Option<Offset> {
-        let remote = self.remote?;
-        let recovery = remote.recovery?;
-        let used_end = RemoteLog { start: recovery.recovered_start, ..remote }.end();
-        let later = self.epochs.iter().find(|entry| entry.epoch > recovery.recovered_epoch)?;
+        let (epoch, end) = self.remote?.recovered_end()?;
+        self.find_later_record(epoch, end)
+    }
+
+    /// Like [`Self::find_reused_offset`], but for the records of a segment list with these epochs.
+    fn find_reused_in_list(&self, list_epochs: &[EpochStart]) -> Option<Offset> {
+        let (epoch, end) = self.remote?.recovered_end()?;
+        let later = list_epochs.iter().find(|entry| entry.epoch > epoch)?;
+        (later.start < end).then_some(later.start)
+    }
+
+    /// Returns the offset of the first local record with a later epoch than `epoch`, if it is before `end`.
+    fn find_later_record(&self, epoch: LeaderEpoch, end: Offset) -> Option<Offset> {
+        let later = self.epochs.iter().find(|entry| entry.epoch > epoch)?;
         let first = later.start.max(self.start);
-        (first < self.end.min(used_end)).then_some(first)
+        (first < self.end.min(end)).then_some(first)
     }
 
     /// Lowers the saved start to the first record of a later epoch, because that was written after the deletion.
@@ -452,9 +474,10 @@ impl LogHistory {
 
     /// Returns whether `list`, whose segments end at `end`, can become the remote log of this log.
     fn accepts(&self, list: &SegmentList, end: Offset, must_continue: bool) -> bool {
-        // The remote end never falls, but the start may have passed it since the list was written.
+        // Unless offsets were reused, the remote end never falls. The start may have passed it since, however.
         let committed_end = self.remote.and_then(|remote| remote.segments).map(|segments| segments.end);
-        if Some(end) < committed_end || (must_continue && !(self.start..=self.end).contains(&end)) {
+        let is_short = Some(end) < committed_end && self.find_reused_in_list(&list.epochs).is_none();
+        if is_short || (must_continue && !(self.start..=self.end).contains(&end)) {
             return false;
         }
 

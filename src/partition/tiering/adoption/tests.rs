@@ -345,6 +345,35 @@ fn recovered_metadata_neither_replaces_nor_deletes_the_records_of_a_later_leader
 }
 
 #[test]
+fn recovered_metadata_does_not_limit_a_list_that_has_reused_its_offsets() {
+    // The list has epoch 3 from offset 60 to 100, and the log continues it.
+    let segments = Some(RemoteSegments { end: Offset(110), ..RemoteSegments::default() });
+    let remote = RemoteLog { start: Offset(80), segments, ..RemoteLog::default() };
+    for (recovered_epoch, is_accepted, start) in [(2, true, 60), (3, false, 80)] {
+        let remote = Some(remote.recovered(LeaderEpoch(recovered_epoch)));
+        let log = LogHistory { remote, ..history(100, 100, &[]) };
+        assert_eq!(log.accepts(&list(), Offset(100), false), is_accepted);
+        assert_eq!(log.known_start(&list().epochs), Offset(start));
+    }
+}
+
+#[tokio::test]
+async fn a_list_never_replaces_the_records_of_a_later_leader() {
+    // The list has the index 7, and the offsets from 20 to 100. The log ends before them.
+    let bucket = Bucket::new(Arc::new(MemoryStore::default()), "cluster", Arc::default());
+    bucket.write_list(KEY, &list()).await.unwrap();
+    for (outdated_before, must_wait) in [(0, false), (8, true)] {
+        let saved_start = SavedStart::NONE.outdating(MetadataIndex(outdated_before));
+        let log = LogHistory { saved_start, ..history(0, 15, &[(1, 0), (4, 10)]) };
+        let objects = bucket.list_partition(KEY).await.unwrap();
+        match choose_list(&bucket, KEY, objects, Takeovers::default(), &log, &batches(""), false).await {
+            Ok(chosen) => assert!(!must_wait && chosen.is_none()),
+            Err(error) => assert!(must_wait && error.to_string().contains("from offset 10 to 15"), "{error}"),
+        }
+    }
+}
+
+#[test]
 fn a_list_is_adopted_unless_a_later_leader_has_contradicted_it() {
     let committed = RemoteSegments { end: Offset(110), ..RemoteSegments::default() };
     let remote = Some(RemoteLog { segments: Some(committed), ..RemoteLog::default() });

@@ -25,6 +25,8 @@ struct Fork {
     /// Its records up to offset 50 are in the store.
     original: Topic,
     adopted: Topic,
+    /// A backup of the original from before it has written any different record.
+    early_backup: String,
 }
 
 impl Fork {
@@ -38,25 +40,34 @@ impl Fork {
         (2..=3).for_each(|node| cluster.launch(node));
         cluster.restart(1);
         wait_until_set_aside(&cluster);
+        let early_backup = back_up(&cluster, "early");
         original.diverge();
         original.append(3);
         original.wait_until_tiered();
-        Self { cluster, original, adopted }
+        Self { cluster, original, adopted, early_backup }
     }
 
-    /// Stops the cluster, moves the stray back, and recovers with the latest metadata.
-    fn recover(&mut self) {
-        let cluster = &mut self.cluster;
-        let backup = back_up(cluster, "backup");
-        let stray = cluster.partition_dir(1, "stray").join(wait_for_stray(cluster)).join("jobs-0");
-        (1..=3).for_each(|node| cluster.kill(node));
-        fs::rename(stray, cluster.partition_dir(1, "jobs-0")).unwrap();
-        restore_quorum(cluster, &backup);
-        (2..=3).for_each(|node| cluster.restart(node));
+    /// Stops the cluster, moves the stray back, and recovers with the latest metadata. Returns the backup of that.
+    fn recover(&mut self) -> String {
+        let backup = back_up(&self.cluster, "backup");
+        self.recover_from(&backup);
+        backup
+    }
+
+    fn recover_from(&mut self, backup: &str) {
+        let stray = self.cluster.partition_dir(1, "stray").join(wait_for_stray(&self.cluster)).join("jobs-0");
+        (1..=3).for_each(|node| self.cluster.kill(node));
+        fs::rename(stray, self.cluster.partition_dir(1, "jobs-0")).unwrap();
+        self.restore(backup);
+    }
+
+    fn restore(&mut self, backup: &str) {
+        restore_quorum(&mut self.cluster, backup);
+        (2..=3).for_each(|node| self.cluster.restart(node));
     }
 
     fn describe_reuse(&self) -> String {
-        format!("the leader's records from offset {FORK} to {} are newer", self.adopted.end())
+        format!("the leader's records from offset {FORK} to {} have taken the offsets", self.adopted.end())
     }
 
     /// Checks that the partition has exactly the records of `topic` from `start` on, and that both replicas agree.
@@ -125,8 +136,30 @@ fn a_deletion_in_the_original_does_not_hide_the_records_of_a_new_cluster() {
     let store = Store::new();
     let mut fork = Fork::write(&store, 1);
     trim(&fork.cluster, JOBS, 55);
-    fork.recover();
+    let backup = fork.recover();
     fork.assert_kept(&fork.adopted, FORK);
+
+    // Nor does it once only the store has them.
+    claim(&fork.cluster, "remote claim --accept-loss --yes");
+    fork.adopted.append(3);
+    fork.adopted.wait_until_tiered();
+    (1..=3).for_each(|node| fork.cluster.kill(node));
+    fork.restore(&backup);
+    fork.assert_kept(&fork.adopted, FORK);
+}
+
+#[test]
+fn a_leader_waits_for_a_choice_even_if_the_backup_lacks_the_originals_uploads() {
+    let store = Store::new();
+    let mut fork = Fork::write(&store, 1);
+    fork.recover_from(&fork.early_backup.clone());
+    let reason = fork.describe_reuse();
+    let status = || dohle(&fork.cluster, 1, "status");
+    poll_until("the leader waits", status, |(_, text)| join_words(text).contains(&reason));
+
+    store.list_with("list").iter().for_each(|list| fs::remove_file(list).unwrap());
+    claim(&fork.cluster, "remote claim --adopt-uploads --yes");
+    fork.assert_kept(&fork.adopted, ADOPTED_START);
 }
 
 #[test]
