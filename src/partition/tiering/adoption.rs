@@ -87,8 +87,8 @@ fn describe_reuse(key: PartitionKey, version: UploadId, Range { start, end }: Ra
     let list = object_key(key, version, ObjectKind::List);
     format!(
         "the leader's records from offset {start} to {end} have taken the offsets of older ones in {list}, and only \
-         one of the two can stay; to keep the leader's, move the partition's .list objects out of the store; to keep \
-         the store's, stop the broker and move the replica out of its log directory"
+         one of the two can stay; to keep the leader's, move that list out of the store; to keep the list's, stop the \
+         broker and move the replica out of its log directory"
     )
 }
 
@@ -247,6 +247,8 @@ async fn choose_list(
     objects.retain(|object| list_version(object) > current);
 
     let mut best: Option<Candidate> = None;
+    // The latest outdated list whose offsets the local log has reused, and the first of those offsets.
+    let mut replaced = None;
     for object in objects.iter().rev() {
         // An attempt builds on every list that was committed before it began.
         let index = list_version(object).map(|version| version.index);
@@ -268,10 +270,11 @@ async fn choose_list(
             continue;
         }
 
-        // In one cluster, only an unclean election replaces a list's records, and that has given them up.
-        if let Some(first) = history.find_later_record(segments.last_epoch, segments.end) {
-            if !must_continue && history.saved_start.outdates(list.version) {
-                return Err(RemoteError::Undecided(describe_reuse(key, list.version, first..history.end)));
+        if let Some(first) = history.find_later_record(list.leader_epoch, segments.end) {
+            // In one cluster, only an unclean election replaces a list's records, and that has given them up.
+            let may_be_wanted = history.saved_start.outdates(list.version) && segments.end > history.known_start(&[]);
+            if may_be_wanted && !must_continue {
+                replaced = replaced.max(Some((list.leader_epoch, list.version, first)));
             }
             continue;
         }
@@ -313,6 +316,12 @@ async fn choose_list(
             }
         }
         best = Some(Candidate { list, segments, local, verdict });
+    }
+
+    // A later leader that has uploaded in its place has already decided against that list.
+    let best_epoch = best.as_ref().map(|best| best.list.leader_epoch);
+    if let Some((_, version, first)) = replaced.filter(|(epoch, ..)| Some(*epoch) >= best_epoch) {
+        return Err(RemoteError::Undecided(describe_reuse(key, version, first..history.end)));
     }
 
     let Some(best) = best else { return Ok(None) };
@@ -424,6 +433,15 @@ impl LogHistory {
         (later.start < end).then_some(later.start)
     }
 
+    /// Returns whether `list`, whose segments end at `end`, has reused offsets, and the local log has no record of the
+    /// replaced history after that end.
+    fn has_followed_reuse(&self, list: &SegmentList, end: Offset) -> bool {
+        let next = end.max(self.start);
+        let next_epoch = self.epochs.iter().rfind(|entry| entry.start <= next).map(|entry| entry.epoch);
+        let can_continue = next >= self.end || next_epoch >= list.epoch_at(end.plus(-1));
+        can_continue && self.find_reused_in_list(&list.epochs).is_some()
+    }
+
     /// Returns the offset of the first local record with a later epoch than `epoch`, if it is before `end`.
     fn find_later_record(&self, epoch: LeaderEpoch, end: Offset) -> Option<Offset> {
         let later = self.epochs.iter().find(|entry| entry.epoch > epoch)?;
@@ -476,7 +494,7 @@ impl LogHistory {
     fn accepts(&self, list: &SegmentList, end: Offset, must_continue: bool) -> bool {
         // Unless offsets were reused, the remote end never falls. The start may have passed it since, however.
         let committed_end = self.remote.and_then(|remote| remote.segments).map(|segments| segments.end);
-        let is_short = Some(end) < committed_end && self.find_reused_in_list(&list.epochs).is_none();
+        let is_short = Some(end) < committed_end && !self.has_followed_reuse(list, end);
         if is_short || (must_continue && !(self.start..=self.end).contains(&end)) {
             return false;
         }
