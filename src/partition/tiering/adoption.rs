@@ -88,7 +88,7 @@ fn describe_reuse(key: PartitionKey, version: UploadId, Range { start, end }: Ra
     format!(
         "the leader's records from offset {start} to {end} have taken the offsets of older ones in {list}, and only \
          one of the two can stay; to keep the leader's, move that list out of the store; to keep the list's, stop the \
-         broker and move the replica out of its log directory"
+         broker, move the replica out of its log directory, and force the election of another leader"
     )
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::lost_metadata::{IS_OUTDATED, SWITCH_OFF, back_up, restore_quorum, wait_for_stray};
+use super::lost_metadata::{IS_OUTDATED, SWITCH_OFF, back_up, force_election, restore_quorum, wait_for_stray};
 use super::new_cluster::{put_metadata_back_after, tier_and_stop_first_replica, wait_until_set_aside};
 use super::replicas::{move_to, start_three_nodes};
 use super::store::Store;
@@ -70,12 +70,14 @@ impl Fork {
         format!("the leader's records from offset {FORK} to {} have taken the offsets", self.adopted.end())
     }
 
-    /// Checks that the partition has exactly the records of `topic` from `start` on, and that both replicas agree.
+    /// Checks that the partition has exactly the records of `topic` from `start` on, and that both replicas have that
+    /// history.
     #[track_caller]
     fn assert_kept(&self, topic: &Topic, start: i64) {
+        topic.wait_for_start(start);
         for replicas in [[1, 2], [2, 1]] {
             move_to(&self.cluster, replicas);
-            topic.wait_for_start(start);
+            topic.assert_readable(FORK..topic.end());
             topic.wait_for_offset(LATEST, topic.end());
 
             // The histories differ only in their timestamps.
@@ -126,6 +128,7 @@ fn removing_the_log_of_a_new_cluster_keeps_the_records_in_the_store() {
     fork.cluster.stop(1);
     fs::remove_dir_all(fork.cluster.partition_dir(1, "jobs-0")).unwrap();
     fork.cluster.restart(1);
+    force_election(&fork.cluster, &fork.original);
     wait_for_adoption_request(&fork.cluster, IS_OUTDATED);
     claim(&fork.cluster, "remote claim --adopt-uploads --yes");
     fork.assert_kept(&fork.original, 0);
