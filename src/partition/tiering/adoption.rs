@@ -271,9 +271,7 @@ async fn choose_list(
         }
 
         if let Some(first) = history.find_later_record(list.leader_epoch, segments.end) {
-            // In one cluster, only an unclean election replaces a list's records, and that has given them up.
-            let may_be_wanted = history.saved_start.outdates(list.version) && segments.end > history.known_start(&[]);
-            if may_be_wanted && !must_continue {
+            if !must_continue && history.may_want(&list, segments.end) {
                 replaced = replaced.max(Some((list.leader_epoch, list.version, first)));
             }
             continue;
@@ -433,13 +431,12 @@ impl LogHistory {
         (later.start < end).then_some(later.start)
     }
 
-    /// Returns whether `list`, whose segments end at `end`, has reused offsets, and the local log has no record of the
-    /// replaced history after that end.
-    fn has_followed_reuse(&self, list: &SegmentList, end: Offset) -> bool {
-        let next = end.max(self.start);
-        let next_epoch = self.epochs.iter().rfind(|entry| entry.start <= next).map(|entry| entry.epoch);
-        let can_continue = next >= self.end || next_epoch >= list.epoch_at(end.plus(-1));
-        can_continue && self.find_reused_in_list(&list.epochs).is_some()
+    /// Returns whether an operator may prefer `list`, whose segments end at `end`, to the local records that have taken
+    /// its offsets. In one cluster, only an unclean election replaces a list's records, and that has given them up.
+    fn may_want(&self, list: &SegmentList, end: Offset) -> bool {
+        let saved = self.saved_start;
+        let is_deleted = saved.leader_epoch >= list.leader_epoch && saved.offset >= end;
+        saved.outdates(list.version) && !is_deleted
     }
 
     /// Returns the offset of the first local record with a later epoch than `epoch`, if it is before `end`.
@@ -494,7 +491,7 @@ impl LogHistory {
     fn accepts(&self, list: &SegmentList, end: Offset, must_continue: bool) -> bool {
         // Unless offsets were reused, the remote end never falls. The start may have passed it since, however.
         let committed_end = self.remote.and_then(|remote| remote.segments).map(|segments| segments.end);
-        let is_short = Some(end) < committed_end && !self.has_followed_reuse(list, end);
+        let is_short = Some(end) < committed_end && self.find_reused_in_list(&list.epochs).is_none();
         if is_short || (must_continue && !(self.start..=self.end).contains(&end)) {
             return false;
         }

@@ -16,6 +16,8 @@ pub(super) struct LocalLog {
     pub replay_start: Offset,
     /// The leader epoch that this log has at the last offset of the remote segments.
     pub epoch_at_remote_end: Option<LeaderEpoch>,
+    /// The leader epoch of the first record, if the log has one.
+    pub first_epoch: Option<LeaderEpoch>,
     /// Whether the producer state includes all visible records before `end`, or need not include them.
     pub knows_producers: bool,
     pub has_open_transaction: bool,
@@ -58,14 +60,18 @@ pub(super) fn plan_leading(log: LocalLog, remote: RemoteLog) -> Option<RestartSt
     lacks_state(log, remote).then_some(RestartStep::Restore(log.replay_start))
 }
 
-/// Returns whether the log has another record than the store at the last remote offset.
+/// Returns whether the log has another record than the store at the last remote offset, or cannot follow that record.
 pub(super) fn has_diverged(log: LocalLog, remote: RemoteLog) -> bool {
     let Some(segments) = remote.segments.filter(|_| remote.has_records()) else { return false };
-    let has_last_offset = log.start < segments.end && segments.end <= log.end;
+
+    // Epochs never fall, so older records after the remote end are from a history that the store's has replaced.
+    if log.start >= segments.end {
+        return log.first_epoch.is_some_and(|epoch| epoch < segments.last_epoch);
+    }
 
     // A crash can bring back an older local start, but not the epochs that were dropped when the start moved. The log
     // had then followed a leader's local start to the remote end, so an unknown epoch is no sign of a divergence.
-    has_last_offset && log.epoch_at_remote_end.is_some_and(|epoch| epoch != segments.last_epoch)
+    segments.end <= log.end && log.epoch_at_remote_end.is_some_and(|epoch| epoch != segments.last_epoch)
 }
 
 /// Returns whether the store has no visible offset that the log lacks.
@@ -120,6 +126,7 @@ mod tests {
             end: Offset(end),
             replay_start: Offset(start),
             epoch_at_remote_end: (start < 100).then_some(LeaderEpoch(epoch)),
+            first_epoch: (start < end).then_some(LeaderEpoch(epoch)),
             knows_producers: true,
             has_open_transaction: false,
         }
@@ -147,6 +154,7 @@ mod tests {
             ("one record short", log(0, 99, 3), remote(0), Some(Reset(Offset(100)))),
             ("longer but diverged", log(0, 120, 2), remote(0), Some(Reset(Offset(0)))),
             ("as long but diverged", log(0, 100, 4), remote(0), Some(Reset(Offset(0)))),
+            ("the tail of a replaced history", log(100, 120, 2), remote(0), Some(Reset(Offset(0)))),
             ("lost marker", in_transaction(log(100, 100, 3)), remote(0), Some(Reset(Offset(0)))),
             ("reset", reset_at(100), remote(0), Some(Restore(Offset(100)))),
             ("no snapshot", without_snapshot, remote(0), Some(Restore(Offset(60)))),

@@ -349,26 +349,25 @@ fn recovered_metadata_does_not_limit_a_list_that_has_reused_its_offsets() {
     // The list has epoch 3 from offset 60 to 100, where the log begins.
     let segments = Some(RemoteSegments { end: Offset(110), ..RemoteSegments::default() });
     let remote = RemoteLog { start: Offset(80), segments, ..RemoteLog::default() };
-    for (case, recovered_epoch, local_epoch, is_accepted, start) in [
-        ("the list has reused offsets", 2, 3, true, 60),
-        ("the log has the replaced history", 2, 2, false, 60),
-        ("the metadata knows the list's epoch", 3, 3, false, 80),
-    ] {
+    for (recovered_epoch, is_accepted, start) in [(2, true, 60), (3, false, 80)] {
         let remote = Some(remote.recovered(LeaderEpoch(recovered_epoch)));
-        let log = LogHistory { remote, ..history(100, 120, &[(local_epoch, 100)]) };
-        assert_eq!(log.accepts(&list(), Offset(100), false), is_accepted, "{case}");
-        assert_eq!(log.known_start(&list().epochs), Offset(start), "{case}");
+        let log = LogHistory { remote, ..history(100, 120, &[(3, 100)]) };
+        assert_eq!(log.accepts(&list(), Offset(100), false), is_accepted);
+        assert_eq!(log.known_start(&list().epochs), Offset(start));
     }
 }
 
 #[tokio::test]
 async fn a_list_never_replaces_the_records_of_a_later_leader() {
     // The log has epoch 4 from offset 10, and ends before the records of the lists, whose last epoch is 3.
-    for (case, writers, outdated_before, expected) in [
-        ("an unclean election has given the list up", &[3][..], 0, Ok(None)),
-        ("another cluster may have written the log", &[3], 9, Err(true)),
-        ("the list's writer has replaced the log's records", &[5], 9, Ok(Some(7))),
-        ("a later leader has replaced the list", &[3, 5], 9, Ok(Some(8))),
+    let outdated = SavedStart::NONE.outdating(MetadataIndex(9));
+    let deleted = outdated.moved_to(LeaderEpoch(3), Offset(100), TieringPhase::Active);
+    for (case, writers, saved_start, expected) in [
+        ("an unclean election has given the list up", &[3][..], SavedStart::NONE, Ok(None)),
+        ("another cluster may have written the log", &[3], outdated, Err(true)),
+        ("the list's records have been deleted", &[3], deleted, Ok(None)),
+        ("the list's writer has replaced the log's records", &[5], outdated, Ok(Some(7))),
+        ("a later leader has replaced the list", &[3, 5], outdated, Ok(Some(8))),
     ] {
         let bucket = Bucket::new(Arc::new(MemoryStore::default()), "cluster", Arc::default());
         for (index, writer) in (7..).zip(writers) {
@@ -377,7 +376,6 @@ async fn a_list_never_replaces_the_records_of_a_later_leader() {
             bucket.write_list(KEY, &written).await.unwrap();
         }
 
-        let saved_start = SavedStart::NONE.outdating(MetadataIndex(outdated_before));
         let remote = Some(RemoteLog { start: Offset(20), ..RemoteLog::default() });
         let log = LogHistory { remote, saved_start, ..history(5, 15, &[(0, 5), (4, 10)]) };
         let objects = bucket.list_partition(KEY).await.unwrap();

@@ -112,7 +112,9 @@ fn a_recovery_that_lacks_the_url_of_the_store_hides_no_remote_record() {
 
 /// Restores a backup on the first of three stopped nodes, whose quorum is lost. Starts only that node.
 pub(super) fn restore_quorum(cluster: &mut Cluster, backup: &str) {
-    (1..=3).for_each(|node| fs::remove_dir_all(cluster.data_directory(node).join("metadata")).unwrap());
+    // After an earlier recovery, a node may not have become a controller again.
+    let copies = (1..=3).map(|node| cluster.data_directory(node).join("metadata")).filter(|path| path.exists());
+    copies.for_each(|path| fs::remove_dir_all(path).unwrap());
     restore_and_restart(cluster, backup);
 }
 
