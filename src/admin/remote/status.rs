@@ -28,7 +28,9 @@ pub(super) async fn collect(node: &NodeHandle, surveyor: &Surveyor, caller: Call
     let may_describe_all = |kind| caller.may(&image, Operation::Describe, kind, WILDCARD);
     let sees_all_names = may_describe_all(ResourceType::Topic) && may_describe_all(ResourceType::Group);
     let select = move |image: &Image| {
-        let tiered = visible_topics(image, &caller).filter(|topic| image.is_tiered(topic.id));
+        // After a recovery, any topic can wait for the store, because the lost metadata may have tiered it.
+        let is_searched = |id| image.remote().logs_of(id).any(|(_, log)| log.is_recovered() && !log.is_removed);
+        let tiered = visible_topics(image, &caller).filter(|topic| image.is_tiered(topic.id) || is_searched(topic.id));
         let ids: Vec<TopicId> = tiered.map(|topic| topic.id).collect();
         (group_by_leader(image, &ids), ids)
     };

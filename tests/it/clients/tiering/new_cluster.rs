@@ -106,6 +106,9 @@ fn remote_records_do_not_return_unasked_after_a_new_cluster_has_compacted_the_to
     cluster.restart(1);
     wait_for_adoption_request(&cluster, IS_OUTDATED);
     assert!(topic.try_fetch(0).is_err());
+    wait_for_status(&cluster, "the topic is listed, although its settings are not tiered", |status| {
+        status["topics"][0]["blocked_by"].as_str().is_some_and(|reason| reason.contains(IS_OUTDATED))
+    });
 
     wait_for_output(&cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
     topic.wait_for_offset(EARLIEST, start);
