@@ -87,8 +87,9 @@ fn describe_reuse(key: PartitionKey, version: UploadId, Range { start, end }: Ra
     let list = object_key(key, version, ObjectKind::List);
     format!(
         "the leader's records from offset {start} to {end} have taken the offsets of older ones in {list}, and only \
-         one of the two can stay; to keep the leader's, move that list out of the store; to keep the list's, stop the \
-         broker, move the replica out of its log directory, and force the election of another leader"
+         one of the two can stay, so first copy that list's directory; to keep the leader's, move the list out of the \
+         store, which can give up all remote records, even earlier ones; to keep the list's, stop the broker, move the \
+         replica out of its log directory, and force the election of another leader"
     )
 }
 
@@ -136,8 +137,11 @@ pub(crate) async fn find_recovered_list(
     let has_records = history.remote.is_some_and(|remote| remote.has_records());
     let is_useless = listed_end.is_none() || (reused.is_some() && !has_records);
     let start_without_list = history.start_without_list().filter(|_| is_useless);
-    let current = history.remote.and_then(|remote| remote.version).filter(|_| !is_useless);
-    let reuse = current.zip(reused).map(|(version, first)| describe_reuse(key, version, first..history.end));
+    if let Some(first) = reused.filter(|_| !is_useless)
+        && let Some(version) = history.remote.and_then(|remote| remote.version)
+    {
+        return Err(RemoteError::Undecided(describe_reuse(key, version, first..history.end)));
+    }
 
     // `served` is the remote log whose records clients could read once the recovery has ended.
     let (found, served) = match (newer, start_without_list) {
@@ -166,12 +170,12 @@ pub(crate) async fn find_recovered_list(
         format!(
             "no .list object in the store has the records from offset {start} to {end}, and nothing shows that this \
              cluster has deleted them; put the objects back, or run `dohle remote claim --adopt-uploads` if they are \
-             gone for good"
+             gone for good, after which consumers of any earlier records stop there until you trim the partition"
         )
     });
 
-    // One command ends several waits, so the operator must see all reasons before running it.
-    let reasons: Vec<String> = [reuse, outdated, missing].into_iter().flatten().collect();
+    // One command ends both waits, so the operator must see both reasons before running it.
+    let reasons: Vec<String> = outdated.into_iter().chain(missing).collect();
     if reasons.is_empty() { Ok(found) } else { Err(RemoteError::Undecided(reasons.join("; also, "))) }
 }
 

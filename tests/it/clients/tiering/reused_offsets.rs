@@ -66,8 +66,11 @@ impl Fork {
         (2..=3).for_each(|node| self.cluster.restart(node));
     }
 
-    fn describe_reuse(&self) -> String {
-        format!("the leader's records from offset {FORK} to {} have taken the offsets", self.adopted.end())
+    #[track_caller]
+    fn wait_for_choice(&self) {
+        let reason = format!("the leader's records from offset {FORK} to {} have taken", self.adopted.end());
+        let status = || dohle(&self.cluster, 1, "status");
+        poll_until("the leader waits for a choice", status, |(_, text)| join_words(text).contains(&reason));
     }
 
     /// Checks that the partition has exactly the records of `topic` from `start` on, and that both replicas have that
@@ -93,15 +96,13 @@ fn a_claim_does_not_replace_the_records_of_a_new_cluster_but_removing_the_lists_
     let store = Store::new();
     let mut fork = Fork::write(&store, 1);
     fork.recover();
-    let reason = fork.describe_reuse();
-    wait_for_adoption_request(&fork.cluster, &reason);
+    fork.wait_for_choice();
 
+    // A restarted leader knows of the claim before it searches the store.
     claim(&fork.cluster, "remote claim --adopt-uploads --yes");
-    let is_only_reason = |(_, text): &(Option<i32>, String)| {
-        let words = join_words(text);
-        words.contains(&reason) && !words.contains(IS_OUTDATED)
-    };
-    poll_until("the leader still waits", || dohle(&fork.cluster, 1, "status"), is_only_reason);
+    fork.cluster.kill(1);
+    fork.cluster.restart(1);
+    fork.wait_for_choice();
 
     store.list_with("list").iter().for_each(|list| fs::remove_file(list).unwrap());
     fork.assert_kept(&fork.adopted, ADOPTED_START);
@@ -112,7 +113,7 @@ fn switching_tiering_off_keeps_the_records_of_a_new_cluster() {
     let store = Store::new();
     let mut fork = Fork::write(&store, 4);
     fork.recover();
-    wait_for_adoption_request(&fork.cluster, &fork.describe_reuse());
+    fork.wait_for_choice();
 
     wait_for_output(&fork.cluster, 1, &format!("topic alter {JOBS} {SWITCH_OFF}"), 0, "");
     fork.assert_kept(&fork.adopted, ADOPTED_START);
@@ -123,7 +124,7 @@ fn removing_the_log_of_a_new_cluster_keeps_the_records_in_the_store() {
     let store = Store::new();
     let mut fork = Fork::write(&store, 4);
     fork.recover();
-    wait_for_adoption_request(&fork.cluster, &fork.describe_reuse());
+    fork.wait_for_choice();
 
     fork.cluster.stop(1);
     fs::remove_dir_all(fork.cluster.partition_dir(1, "jobs-0")).unwrap();
@@ -156,9 +157,7 @@ fn a_leader_waits_for_a_choice_even_if_the_backup_lacks_the_originals_uploads() 
     let store = Store::new();
     let mut fork = Fork::write(&store, 1);
     fork.recover_from(&fork.early_backup.clone());
-    let reason = fork.describe_reuse();
-    let status = || dohle(&fork.cluster, 1, "status");
-    poll_until("the leader waits", status, |(_, text)| join_words(text).contains(&reason));
+    fork.wait_for_choice();
 
     store.list_with("list").iter().for_each(|list| fs::remove_file(list).unwrap());
     claim(&fork.cluster, "remote claim --adopt-uploads --yes");
