@@ -450,6 +450,12 @@ impl LogHistory {
         (first < self.end.min(end)).then_some(first)
     }
 
+    /// Returns the leader epoch of a local record.
+    fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let entry = self.epochs.iter().rfind(|entry| entry.start <= offset)?;
+        (self.start..self.end).contains(&offset).then_some(entry.epoch)
+    }
+
     /// Lowers the saved start to the first record of a later epoch, because that was written after the deletion.
     fn limit_saved_start(&self, list_epochs: &[EpochStart]) -> Offset {
         let later = self.epochs.iter().chain(list_epochs).filter(|entry| entry.epoch > self.saved_start.leader_epoch);
@@ -506,10 +512,14 @@ impl LogHistory {
             return false;
         }
 
-        // Two logs that have the same epoch at an offset match up to there, so the last common offset decides.
+        // Two logs that have the same epoch at an offset match up to there, so the last common offset decides. A log
+        // that begins after the list can only show that its epochs do not fall.
         let last = end.min(self.end).plus(-1);
-        let ours = self.epochs.iter().rfind(|entry| entry.start <= last).filter(|_| last >= self.start);
-        let matches = ours.zip(list.epoch_at(last)).is_none_or(|(ours, theirs)| ours.epoch == theirs);
+        let matches = match (self.epoch_at(last), list.epoch_at(last)) {
+            (Some(ours), Some(theirs)) => ours == theirs,
+            (None, Some(theirs)) => self.epoch_at(self.start).is_none_or(|first| first >= theirs),
+            (_, None) => true,
+        };
 
         // Where they differ, the later leader is right. A log that has missed the list's writer must give way (T6).
         let is_outdated = self.epochs.last().is_some_and(|entry| entry.epoch < list.leader_epoch);

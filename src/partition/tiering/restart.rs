@@ -237,12 +237,13 @@ impl PartitionInner {
     }
 
     fn local_log(&self, remote: RemoteLog) -> LocalLog {
+        let last_offset = self.log.log_end().plus(-1);
         LocalLog {
             start: self.log.log_start(),
             end: self.log.log_end(),
             replay_start: self.log.replay_start(),
             epoch_at_remote_end: remote.segments.and_then(|segments| self.log.epoch_at(segments.end.plus(-1))),
-            first_epoch: self.log.epoch_at(self.log.log_start()).filter(|_| self.log.log_start() < self.log.log_end()),
+            last_epoch: self.log.epoch_at(last_offset).filter(|_| last_offset >= self.log.log_start()),
             // Switching tiering off gives up the remote records. That needs a leader, even if the store is lost.
             // The controller keeps tiering off until the records are gone.
             knows_producers: self.log.producers_known_from() <= remote.start || !self.settings.tiering.is_enabled,

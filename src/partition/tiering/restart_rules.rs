@@ -16,8 +16,8 @@ pub(super) struct LocalLog {
     pub replay_start: Offset,
     /// The leader epoch that this log has at the last offset of the remote segments.
     pub epoch_at_remote_end: Option<LeaderEpoch>,
-    /// The leader epoch of the first record, if the log has one.
-    pub first_epoch: Option<LeaderEpoch>,
+    /// The leader epoch of the last record, if the log has one.
+    pub last_epoch: Option<LeaderEpoch>,
     /// Whether the producer state includes all visible records before `end`, or need not include them.
     pub knows_producers: bool,
     pub has_open_transaction: bool,
@@ -64,9 +64,9 @@ pub(super) fn plan_leading(log: LocalLog, remote: RemoteLog) -> Option<RestartSt
 pub(super) fn has_diverged(log: LocalLog, remote: RemoteLog) -> bool {
     let Some(segments) = remote.segments.filter(|_| remote.has_records()) else { return false };
 
-    // Epochs never fall, so older records after the remote end are from a history that the store's has replaced.
+    // Epochs never fall, so a log with only older records is from a history that the store's has replaced.
     if log.start >= segments.end {
-        return log.first_epoch.is_some_and(|epoch| epoch < segments.last_epoch);
+        return log.last_epoch.is_some_and(|epoch| epoch < segments.last_epoch);
     }
 
     // A crash can bring back an older local start, but not the epochs that were dropped when the start moved. The log
@@ -126,7 +126,7 @@ mod tests {
             end: Offset(end),
             replay_start: Offset(start),
             epoch_at_remote_end: (start < 100).then_some(LeaderEpoch(epoch)),
-            first_epoch: (start < end).then_some(LeaderEpoch(epoch)),
+            last_epoch: (start < end).then_some(LeaderEpoch(epoch)),
             knows_producers: true,
             has_open_transaction: false,
         }

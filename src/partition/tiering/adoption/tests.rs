@@ -397,6 +397,8 @@ fn a_list_is_adopted_unless_a_later_leader_has_contradicted_it() {
         ("is empty", history(0, 0, &[]), [true, false]),
         ("ends before it", history(0, 10, &[(0, 0)]), [true, false]),
         ("starts after it", history(110, 120, &[(4, 110)]), [true, false]),
+        ("starts at its end with older records", history(100, 120, &[(2, 100)]), [true, false]),
+        ("has added to those older records", history(100, 120, &[(2, 100), (4, 110)]), [false, false]),
         ("is not tiered and starts at its end", untiered(100), [true, true]),
         ("is not tiered and starts after it", untiered(110), [false, false]),
         ("has missed a leader", history(0, 120, &[(1, 0), (2, 60)]), [true, false]),
