@@ -16,6 +16,7 @@ use super::controller_client::link::broker_origin;
 use super::coordinators::ChangedTopics;
 use super::store_waits::StoreWait;
 use crate::base::clock::WallMillis;
+use crate::base::error::HintedError;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::controller::{Command, RemoteAction, RemoteCommand, RemoteLogChange};
 use crate::metadata::remote::RemoteLog;
@@ -42,6 +43,8 @@ enum StepError {
     Remote(#[from] RemoteError),
     #[error(transparent)]
     Local(#[from] PartitionError),
+    #[error("{0}")]
+    Unconfirmed(HintedError),
     #[error("this broker's configuration has no dohle.remote.url")]
     NoStore,
     #[error("the broker is stopping")]
@@ -142,6 +145,9 @@ impl Restart {
     }
 
     async fn perform(&mut self, work: RestartWork) -> Result<(), StepError> {
+        // This needs no store, so a damaged replica makes way for another one even during an outage.
+        self.on_worker(move |_, partition| partition.confirm_restart(work)).await.map_err(StepError::Unconfirmed)?;
+
         match (work.step, work.leader_epoch) {
             (RestartStep::Restore(at), _) => {
                 let start = self.load(work.remote, at).await?;

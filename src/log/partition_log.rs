@@ -418,6 +418,11 @@ impl Log {
         self.epochs.epoch_at(offset)
     }
 
+    /// Makes the leader epochs begin at `offset`. The log must have no record before it.
+    pub(crate) fn forget_epochs_before(&mut self, offset: Offset) {
+        self.epochs.truncate_start(offset);
+    }
+
     /// Marks the log as failed after an I/O error in one of its tasks, such as a flush. Later calls are rejected.
     pub fn fail(&mut self, cause: &LogError) {
         self.failed.get_or_insert_with(|| cause.to_string().into());

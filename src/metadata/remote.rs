@@ -114,11 +114,6 @@ impl RemoteLog {
         self.recovery.is_some_and(|recovery| recovery.skips_store)
     }
 
-    /// Returns the start without the saved start that a leader may have applied since a recovery.
-    pub(crate) fn firm_start(&self) -> Offset {
-        self.recovery.map_or(self.start, |recovery| recovery.recovered_start)
-    }
-
     /// Returns the leader epoch in the recovered metadata, and the end of what that had uploaded or deleted.
     pub(crate) fn recovered_end(&self) -> Option<(LeaderEpoch, Offset)> {
         let recovery = self.recovery?;

@@ -56,8 +56,9 @@
 //!   epoch. A compacted topic ignores a list whose offsets are all in the local log, and no upload adopts it later.
 //!
 //!   A later leader may have *reused* offsets that the recovered metadata has uploaded or deleted. The recovered start
-//!   does not apply to its records. If the leader's log has reused the offsets of the current list, or of an outdated
-//!   one (see below), it waits until an operator has removed the lists or the log, or has switched tiering off.
+//!   does not apply to its records. It may also have continued older records that conflict with the remote ones. In
+//!   both cases, its log has *replaced* the list. If that is the current list or an outdated one (see below), the
+//!   leader waits until an operator has removed the lists or the log, or has switched tiering off.
 //!
 //!   Every replica saves the start in its checkpoint, and a leader does so before it acknowledges DeleteRecords. Once
 //!   tiering is off, followers get each deletion from their leader instead of the metadata. Every broker reports its

@@ -64,6 +64,8 @@ pub struct OpenRequest {
     pub log_end: Offset,
     /// The epoch of the follower's last record.
     pub last_epoch: Option<LeaderEpoch>,
+    /// Whether the log is empty and has missed an unclean election, which may have reused the offsets before it (R2).
+    pub is_start_in_doubt: bool,
     /// Whether the follower's log replaces a lost one, and has not been in the ISR yet. Its offsets cannot show this,
     /// because a half-finished rebuild looks like a follower that has only fallen behind.
     pub is_rebuilding: bool,

@@ -191,12 +191,14 @@ impl Follower {
             return None;
         }
         self.phase = Phase::Opening(stream);
+        let last_epoch = epochs.last_epoch();
         Some(OpenRequest {
             stream,
             leader_epoch: leadership.leader_epoch,
             log_start: self.log.log_start,
             log_end: self.log.end,
-            last_epoch: epochs.last_epoch(),
+            last_epoch,
+            is_start_in_doubt: last_epoch.is_none() && self.missed_unclean_election(leadership.unclean_epoch, epochs),
             is_rebuilding: self.is_rebuilding,
             remote_end: Offset(0),
             needs_comparison: false,

@@ -219,7 +219,10 @@ impl Leader {
         if request.log_end < self.log.log_start || is_unverifiable {
             return OpenResponse::OutOfRange { log_start: self.log.log_start };
         }
-        if let Some(divergence) = find_divergence(request, self.log, epochs) {
+
+        // A follower that may be in the ISR was checked when it joined. It can be elected, so it must keep its offsets.
+        let is_start_in_doubt = request.is_start_in_doubt && !follower.in_isr && !follower.proposed;
+        if let Some(divergence) = find_divergence(&OpenRequest { is_start_in_doubt, ..*request }, self.log, epochs) {
             return OpenResponse::Diverged(divergence);
         }
 
@@ -655,9 +658,10 @@ impl LeaderAssignment {
 /// Returns where the follower's log diverges from the leader's, or `None` if it does not. See replication rule R2.
 fn find_divergence(request: &OpenRequest, log: LogOffsets, epochs: &dyn EpochLookup) -> Option<EpochEnd> {
     let Some(last_epoch) = request.last_epoch else {
-        // An empty log has no records to compare, and only diverges if it starts past the leader's log end.
-        let end = EpochEnd { epoch: LeaderEpoch(-1), end: log.end };
-        return (request.log_end > log.end).then_some(end);
+        // An empty log has no records to compare. It diverges if it starts past the leader's log end, or if the leader
+        // may have written other records at the offsets that it has deleted. It would lose those once it leads.
+        let end = if request.is_start_in_doubt { log.log_start } else { log.end };
+        return (request.log_end > end).then_some(EpochEnd { epoch: LeaderEpoch(-1), end });
     };
 
     // If the leader only has later epochs, all of the follower's records past the leader's log start diverge.

@@ -28,7 +28,8 @@
 //!
 //! * **R1.** The leader rejects an `OpenRequest` whose leader epoch differs from its own (`leader.rs`).
 //! * **R2.** The logs are compared by the epoch of the follower's last record. If they diverge, the follower truncates
-//!   to the first offset at which they may differ (`leader.rs`, `follower.rs`).
+//!   to the first offset at which they may differ. An empty log cannot be compared, so after an unclean election it
+//!   restarts at the leader's log start before it joins the ISR (`leader.rs`, `follower.rs`).
 //! * **R3.** A follower never truncates a diverged log below its own high watermark; it stops and keeps its data
 //!   instead. The exception is an unclean election after its log last matched a leader's: it then truncates whatever
 //!   the leader lacks, committed or not, and rejoins (`follower.rs`).

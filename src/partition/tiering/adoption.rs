@@ -14,10 +14,10 @@ mod tests;
 use std::ops::Range;
 use std::sync::Arc;
 
-use tokio::time::timeout;
 use tracing::warn;
 
-use super::agreement::{Agreement, DISK_TIMEOUT, LocalBatches, compare_lists, compare_with_log};
+use super::agreement::{Agreement, LocalBatches, compare_lists, compare_with_log, read_replica};
+use super::epoch_history::EpochHistory;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::EpochStart;
 use crate::metadata::remote::{RemoteLog, RemoteSegments, UploadId};
@@ -65,7 +65,7 @@ pub(crate) fn find_missed_deletion(partition: &Partition) -> Option<Offset> {
 
     // A placeholder is dropped in favour of the local log, unless the store has a list.
     let current_start = if remote.is_placeholder() { history.start } else { remote.start };
-    let mut start = history.known_start(&[]);
+    let mut start = history.known_start(None);
 
     // Records that an operator has given up stay readable until their removal, but outdated ones must not.
     if remote.skips_store() && remote.version.is_some_and(|version| history.saved_start.outdates(version)) {
@@ -75,22 +75,22 @@ pub(crate) fn find_missed_deletion(partition: &Partition) -> Option<Offset> {
 }
 
 /// Returns the start that a recovered partition must get without a search, because an operator has given up the remote
-/// records, and its log has other records at their offsets. Takes the partition lock.
+/// records, and its log has replaced them. Takes the partition lock.
 pub(crate) fn find_start_of_reused_log(partition: &Partition) -> Option<Offset> {
     let history = LogHistory::of(partition);
-    history.find_reused_offset().and(history.start_without_list())
+    history.find_recovered_conflict().and(history.start_without_list())
 }
 
-/// Returns the reason to wait if a list and the leader's log have different acknowledged records at these offsets (T6).
-/// No claim ends this wait, because a claim applies to all partitions, and may have been meant for another one.
-fn describe_reuse(key: PartitionKey, version: UploadId, Range { start, end }: Range<Offset>) -> String {
+/// Returns the reason to wait if a list conflicts with the acknowledged records at these offsets of the leader's log
+/// (T6). No claim ends this wait, because a claim applies to all partitions, and may have been meant for another one.
+fn describe_conflict(key: PartitionKey, version: UploadId, Range { start, end }: Range<Offset>) -> RemoteError {
     let list = object_key(key, version, ObjectKind::List);
-    format!(
-        "the leader's records from offset {start} to {end} have taken the offsets of older ones in {list}, and only \
-         one of the two can stay, so first copy that list's directory; to keep the leader's, move the list out of the \
-         store, which can give up all remote records, even earlier ones; to keep the list's, stop the broker, move the \
-         replica out of its log directory, and force the election of another leader"
-    )
+    RemoteError::Undecided(format!(
+        "the leader's records from offset {start} to {end} conflict with those in {list}, and only one of the two can \
+         stay, so first copy that list's directory; to keep the leader's, move the list out of the store, which can \
+         give up all remote records, even earlier ones; to keep the list's, stop the broker, move the replica out of \
+         its log directory, and force the election of another leader"
+    ))
 }
 
 /// Returns the reason to wait if `log` would serve records that may have been removed since, unless an operator has
@@ -130,17 +130,17 @@ pub(crate) async fn find_recovered_list(
     let key = (partition.topic, partition.index);
     let newer = Box::pin(choose_list(&bucket, key, objects, takeovers, &history, partition, false)).await?;
     let stored_end = newer.as_ref().map(|(_, segments)| segments.end).or(listed_end);
-    let known_start = history.known_start(newer.as_ref().map_or(&[][..], |(list, _)| &list.epochs));
+    let known_start = history.known_start(newer.as_ref().map(|(list, _)| list));
 
     // A recovered log without records has only its start, which must not hide the records of a later leader.
-    let reused = history.find_reused_offset().filter(|_| newer.is_none());
+    let conflict = history.find_recovered_conflict().filter(|_| newer.is_none());
     let has_records = history.remote.is_some_and(|remote| remote.has_records());
-    let is_useless = listed_end.is_none() || (reused.is_some() && !has_records);
+    let is_useless = listed_end.is_none() || (conflict.is_some() && !has_records);
     let start_without_list = history.start_without_list().filter(|_| is_useless);
-    if let Some(first) = reused.filter(|_| !is_useless)
+    if let Some(first) = conflict.filter(|_| !is_useless)
         && let Some(version) = history.remote.and_then(|remote| remote.version)
     {
-        return Err(RemoteError::Undecided(describe_reuse(key, version, first..history.end)));
+        return Err(describe_conflict(key, version, first..history.end));
     }
 
     // `served` is the remote log whose records clients could read once the recovery has ended.
@@ -198,7 +198,7 @@ pub(crate) async fn find_adoptable_list(
     // The topic has been in use without that list's records, and they may have lost their tombstones.
     let found = found.filter(|(list, _)| !history.saved_start.outdates(list.version));
     let Some((list, _)) = found else { return Ok(None) };
-    let saved_start = history.limit_saved_start(&list.epochs);
+    let saved_start = history.limit_saved_start(Some(&list));
     Ok(Some((list, saved_start)))
 }
 
@@ -212,17 +212,6 @@ async fn survey(
     let owner = bucket.read_mounted_owner().await?;
     let history = read_replica(partition, LogHistory::of).await?;
     Ok((objects, Takeovers::of(&owner, access.store_state().as_ref()), history))
-}
-
-/// Runs `read` on a worker, because a hung write can hold the partition lock.
-async fn read_replica<T: Send + 'static>(
-    partition: &Arc<Partition>,
-    read: impl FnOnce(&Partition) -> T + Send + 'static,
-) -> Result<T, RemoteError> {
-    let replica = Arc::clone(partition);
-    let worker = partition.export_worker();
-    let result = timeout(DISK_TIMEOUT, worker.call(move || read(&replica))).await;
-    result.map_err(|_| RemoteError::Unavailable("the partition's disk does not respond".to_owned()))
 }
 
 /// A list that nothing has contradicted.
@@ -251,7 +240,7 @@ async fn choose_list(
     objects.retain(|object| list_version(object) > current);
 
     let mut best: Option<Candidate> = None;
-    // The latest outdated list whose offsets the local log has reused, and the first of those offsets.
+    // The latest outdated list that the local log has replaced, and the first local offset of that conflict.
     let mut replaced = None;
     for object in objects.iter().rev() {
         // An attempt builds on every list that was committed before it began.
@@ -274,13 +263,16 @@ async fn choose_list(
             continue;
         }
 
-        if let Some(first) = history.find_later_record(list.leader_epoch, segments.end) {
+        if let Some(offset) = history.local().find_conflict(EpochHistory::of_list(&list)) {
+            batches.confirm_epoch(offset).await?;
+        }
+        if let Some(first) = history.find_replacement_of(&list) {
             if !must_continue && history.may_want(&list, segments.end) {
                 replaced = replaced.max(Some((list.leader_epoch, list.version, first)));
             }
             continue;
         }
-        if !history.accepts(&list, segments.end, must_continue) {
+        if !history.accepts(&list, must_continue) {
             continue;
         }
         if let Some(committed) = &committed
@@ -323,7 +315,7 @@ async fn choose_list(
     // A later leader that has uploaded in its place has already decided against that list.
     let best_epoch = best.as_ref().map(|best| best.list.leader_epoch);
     if let Some((_, version, first)) = replaced.filter(|(epoch, ..)| Some(*epoch) >= best_epoch) {
-        return Err(RemoteError::Undecided(describe_reuse(key, version, first..history.end)));
+        return Err(describe_conflict(key, version, first..history.end));
     }
 
     let Some(best) = best else { return Ok(None) };
@@ -334,7 +326,7 @@ async fn choose_list(
 /// Fails if adopting a list could do harm, in case another copy of the cluster has written it (T6).
 fn check_harmless(key: PartitionKey, candidate: &Candidate, history: &LogHistory) -> Result<(), RemoteError> {
     let Candidate { list, segments, local, verdict } = candidate;
-    let start = history.known_start(&[]);
+    let start = history.known_start(None);
     let harm = match verdict {
         ListVerdict::Accepted => return Ok(()),
         // A copy that has run for less than a round leaves no fork marker, so this applies to every list.
@@ -404,60 +396,73 @@ impl LogHistory {
         }
     }
 
-    /// Returns the offset before which this cluster is known to have deleted all records of the local log, and of a
-    /// segment list with these epochs.
-    fn known_start(&self, list_epochs: &[EpochStart]) -> Offset {
+    fn local(&self) -> EpochHistory<'_> {
+        EpochHistory { start: self.start, end: self.end, epochs: &self.epochs }
+    }
+
+    /// Returns the offset before which this cluster is known to have deleted all records of the log and of `list`.
+    fn known_start(&self, list: Option<&SegmentList>) -> Offset {
         let Some(remote) = self.remote else { return self.start };
-        let reused = [self.find_reused_offset(), self.find_reused_in_list(list_epochs)];
-        let limit = |start: Offset| reused.into_iter().flatten().fold(start, Offset::min);
+        let reused_in_log = self.find_reused_offset(self.local());
+        let reused_in_list = list.and_then(|list| self.find_reused_offset(EpochHistory::of_list(list)));
+        let limit = |start: Offset| reused_in_log.into_iter().chain(reused_in_list).fold(start, Offset::min);
 
         // Metadata that has later records is more recent than the saved start.
         if remote.segments.is_some_and(|segments| segments.last_epoch > self.saved_start.leader_epoch) {
             return limit(remote.start);
         }
-        self.limit_saved_start(list_epochs).max(limit(remote.firm_start()))
+
+        // A leader may have applied the saved start since the recovery, before it knew the list.
+        let recovered_start = remote.recovery.map_or(remote.start, |recovery| recovery.recovered_start);
+        self.limit_saved_start(list).max(limit(recovered_start))
     }
 
-    /// Returns the offset of the first local record that is newer than the recovered metadata, if that metadata has
+    /// Returns the offset of the first of the `records` that is newer than the recovered metadata, if that metadata has
     /// already uploaded or deleted a record there.
     ///
     /// The leaders of a tiered partition never assign such an offset again. Another cluster that has adopted the log
     /// does, and so can an unclean election once tiering is off. Both records may then have been acknowledged.
-    fn find_reused_offset(&self) -> Option<Offset> {
+    fn find_reused_offset(&self, records: EpochHistory<'_>) -> Option<Offset> {
         let (epoch, end) = self.remote?.recovered_end()?;
-        self.find_later_record(epoch, end)
+        records.find_later_record(epoch, end)
     }
 
-    /// Like [`Self::find_reused_offset`], but for the records of a segment list with these epochs.
-    fn find_reused_in_list(&self, list_epochs: &[EpochStart]) -> Option<Offset> {
-        let (epoch, end) = self.remote?.recovered_end()?;
-        let later = list_epochs.iter().find(|entry| entry.epoch > epoch)?;
-        (later.start < end).then_some(later.start)
+    /// Applies [`Self::find_replacement`] to the remote log of the recovered metadata.
+    fn find_recovered_conflict(&self) -> Option<Offset> {
+        let remote = self.remote?;
+        let (epoch, end) = remote.recovered_end()?;
+        self.find_replacement(epoch, end, self.local().find_remote_conflict(remote))
     }
 
-    /// Returns whether an operator may prefer `list`, whose segments end at `end`, to the local records that have taken
-    /// its offsets. In one cluster, only an unclean election replaces a list's records, and that has given them up.
+    /// Applies [`Self::find_replacement`] to a segment list.
+    fn find_replacement_of(&self, list: &SegmentList) -> Option<Offset> {
+        let listed = EpochHistory::of_list(list);
+        self.find_replacement(list.leader_epoch, listed.end, self.local().find_conflict(listed))
+    }
+
+    /// Returns the offset from which the log has replaced the records that the leader of `epoch` had up to `end`.
+    ///
+    /// In a `conflict`, the later leader is right. A log that has missed that leader has replaced nothing, and is
+    /// restarted once the list is committed (T6).
+    fn find_replacement(&self, epoch: LeaderEpoch, end: Offset, conflict: Option<Offset>) -> Option<Offset> {
+        let local = self.local();
+
+        // A later leader may also have continued older records that conflict. Those can begin anywhere in the log.
+        let has_continued = conflict.is_some() && local.has_reached(epoch);
+        local.find_later_record(epoch, end).or(has_continued.then_some(self.start))
+    }
+
+    /// Returns whether an operator may prefer `list`, whose segments end at `end`, to the local records that have
+    /// replaced it. In one cluster, only an unclean election replaces a list's records, and that has given them up.
     fn may_want(&self, list: &SegmentList, end: Offset) -> bool {
         let saved = self.saved_start;
         let is_deleted = saved.leader_epoch >= list.leader_epoch && saved.offset >= end;
         saved.outdates(list.version) && !is_deleted
     }
 
-    /// Returns the offset of the first local record with a later epoch than `epoch`, if it is before `end`.
-    fn find_later_record(&self, epoch: LeaderEpoch, end: Offset) -> Option<Offset> {
-        let later = self.epochs.iter().find(|entry| entry.epoch > epoch)?;
-        let first = later.start.max(self.start);
-        (first < self.end.min(end)).then_some(first)
-    }
-
-    /// Returns the leader epoch of a local record.
-    fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
-        let entry = self.epochs.iter().rfind(|entry| entry.start <= offset)?;
-        (self.start..self.end).contains(&offset).then_some(entry.epoch)
-    }
-
-    /// Lowers the saved start to the first record of a later epoch, because that was written after the deletion.
-    fn limit_saved_start(&self, list_epochs: &[EpochStart]) -> Offset {
+    /// Lowers the saved start to the beginning of a later epoch, whose records are written after the deletion.
+    fn limit_saved_start(&self, list: Option<&SegmentList>) -> Offset {
+        let list_epochs = list.into_iter().flat_map(|list| &list.epochs);
         let later = self.epochs.iter().chain(list_epochs).filter(|entry| entry.epoch > self.saved_start.leader_epoch);
         later.map(|entry| entry.start).fold(self.saved_start.offset, Offset::min)
     }
@@ -479,17 +484,17 @@ impl LogHistory {
     }
 
     /// Returns where the log will start once it leads. If it ends before the remote end, it is restarted there, unless
-    /// it has reused those offsets (T6).
+    /// it has replaced the remote records (T6).
     fn local_start_as_leader(&self, remote: RemoteLog) -> Offset {
-        let is_restarted = self.end < remote.end() && self.find_reused_offset().is_none();
+        let is_restarted = self.end < remote.end() && self.find_recovered_conflict().is_none();
         if is_restarted { remote.end() } else { self.start }
     }
 
     /// Returns the start that the partition has if it gives up its recovered remote log. Returns `None` if that would
     /// change nothing.
     fn start_without_list(&self) -> Option<Offset> {
-        if self.find_reused_offset().is_some() {
-            return Some(self.start.max(self.known_start(&[])));
+        if self.find_recovered_conflict().is_some() {
+            return Some(self.start.max(self.known_start(None)));
         }
         let remote = self.remote.filter(|remote| remote.segments.is_some())?;
 
@@ -497,32 +502,32 @@ impl LogHistory {
         Some(self.local_start_as_leader(remote).clamp(remote.start, remote.end()))
     }
 
-    /// Returns whether `list`, whose segments end at `end`, can become the remote log of this log.
-    fn accepts(&self, list: &SegmentList, end: Offset, must_continue: bool) -> bool {
-        // Unless offsets were reused, the remote end never falls. The start may have passed it since, however.
+    /// Returns whether a list that this log has not replaced can become its remote log.
+    fn accepts(&self, list: &SegmentList, must_continue: bool) -> bool {
+        let listed = EpochHistory::of_list(list);
+
+        // Within one history, the remote end never falls. The start may have passed it since, however.
         let committed_end = self.remote.and_then(|remote| remote.segments).map(|segments| segments.end);
-        let is_short = Some(end) < committed_end && self.find_reused_in_list(&list.epochs).is_none();
-        if is_short || (must_continue && !(self.start..=self.end).contains(&end)) {
+        if Some(listed.end) < committed_end && !self.replaces_recovered_log(list) {
             return false;
         }
 
         // Only a deletion moves the local start past the remote end (T4). Such a list has no record that would be worth
         // switching tiering on.
-        if !self.is_enabled && end < self.start {
+        if !self.is_enabled && listed.end < self.start {
             return false;
         }
 
-        // Two logs that have the same epoch at an offset match up to there, so the last common offset decides. A log
-        // that begins after the list can only show that its epochs do not fall.
-        let last = end.min(self.end).plus(-1);
-        let matches = match (self.epoch_at(last), list.epoch_at(last)) {
-            (Some(ours), Some(theirs)) => ours == theirs,
-            (None, Some(theirs)) => self.epoch_at(self.start).is_none_or(|first| first >= theirs),
-            (_, None) => true,
-        };
+        let continues = (self.start..=self.end).contains(&listed.end) && self.local().find_conflict(listed).is_none();
+        continues || !must_continue
+    }
 
-        // Where they differ, the later leader is right. A log that has missed the list's writer must give way (T6).
-        let is_outdated = self.epochs.last().is_some_and(|entry| entry.epoch < list.leader_epoch);
-        matches || (is_outdated && !must_continue)
+    /// Returns whether a later leader has written `list` for another history than that of the recovered metadata.
+    fn replaces_recovered_log(&self, list: &SegmentList) -> bool {
+        let Some((recovered_epoch, _)) = self.remote.and_then(|remote| remote.recovered_end()) else { return false };
+
+        // The list may end before the first record that shows the difference, which is then only in the log.
+        let has_reused_offsets = self.find_reused_offset(EpochHistory::of_list(list)).is_some();
+        list.leader_epoch > recovered_epoch && (has_reused_offsets || self.find_recovered_conflict().is_some())
     }
 }

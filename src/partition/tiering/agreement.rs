@@ -7,18 +7,18 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::timeout;
 
 use crate::base::error::HintedError;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::{EpochStart, LogRead, ReadRequest};
+use crate::partition::PartitionError;
 use crate::partition::state::Partition;
-use crate::record::{Batch, BatchHeader};
+use crate::record::BatchHeader;
 use crate::remote::{Bucket, PartitionKey, RemoteError, SegmentList};
 
 /// How long a search waits for the partition's disk. Only a few replicas read the store at once.
-pub(super) const DISK_TIMEOUT: Duration = Duration::from_secs(30);
+const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of a comparison at the last offset that two histories have in the same leader epoch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,36 +57,86 @@ impl Agreement {
 pub(super) trait LocalBatches: Sync {
     /// Returns the header of the first batch that ends after `offset`.
     fn read_header(&self, offset: Offset) -> impl Future<Output = Result<Option<BatchHeader>, RemoteError>> + Send;
+
+    /// See [`confirm_local_epoch`].
+    fn confirm_epoch(&self, offset: Offset) -> impl Future<Output = Result<(), RemoteError>> + Send;
 }
 
 impl LocalBatches for Arc<Partition> {
     async fn read_header(&self, offset: Offset) -> Result<Option<BatchHeader>, RemoteError> {
-        let replica = Self::clone(self);
-        let worker = self.export_worker();
-        let read = timeout(DISK_TIMEOUT, worker.call(move || read_local_header(&replica, offset))).await;
-        let header = read.unwrap_or_else(|_| Err(HintedError::new("the disk does not respond")));
-        header.map_err(|reason| {
+        read_replica(self, move |replica| read_local_header(replica, offset)).await?.map_err(|reason| {
             RemoteError::Unavailable(format!("failed to read the local offset {offset} for a comparison: {reason}"))
         })
     }
+
+    async fn confirm_epoch(&self, offset: Offset) -> Result<(), RemoteError> {
+        let confirmed = read_replica(self, move |replica| confirm_local_epoch(replica, offset)).await?;
+        confirmed.map(drop).map_err(|reason| RemoteError::Undecided(reason.to_string()))
+    }
 }
 
-fn read_local_header(partition: &Partition, offset: Offset) -> Result<Option<BatchHeader>, HintedError> {
-    let request = ReadRequest { from: offset, until: Offset(i64::MAX), max_bytes: 1, at_least_one: true };
-    let read = partition.lock().log.read(&request);
-    let slice = match read.map_err(|error| HintedError::new(error.to_string()))? {
-        LogRead::Memory(slice) => slice,
-        LogRead::File(read) => read.run().map_err(|error| HintedError::new(error.to_string()))?,
-    };
-    if slice.size == 0 {
-        return Ok(None);
+/// Runs `read` on a worker, because a hung write can hold the partition lock.
+pub(super) async fn read_replica<T: Send + 'static>(
+    partition: &Arc<Partition>,
+    read: impl FnOnce(&Partition) -> T + Send + 'static,
+) -> Result<T, RemoteError> {
+    let replica = Arc::clone(partition);
+    let worker = partition.export_worker();
+    let result = timeout(DISK_TIMEOUT, worker.call(move || read(&replica))).await;
+    result.map_err(|_| RemoteError::Unavailable("the partition's disk does not respond".to_owned()))
+}
+
+/// Checks the log's epochs against the first batch that ends after `offset`, where they conflict with the store.
+/// Returns that batch's header. Blocks on disk I/O.
+///
+/// Either the log or the remote records are given up in a conflict, so the epoch file alone must not decide. It has no
+/// checksum.
+pub(super) fn confirm_local_epoch(partition: &Partition, offset: Offset) -> Result<BatchHeader, HintedError> {
+    let doubt = |problem: &str| describe_doubt(offset, problem);
+    let version = partition.lock().log.version();
+    let header = read_local_header(partition, offset)
+        .map_err(|error| doubt(&format!("its batch there cannot be read: {error}")))?
+        .ok_or_else(|| doubt("its batch there is missing"))?;
+
+    let state = partition.lock();
+    let log = &state.log;
+    if !log.is_unchanged_since(version) || offset < log.log_start() {
+        return Err(doubt("the log has changed since"));
     }
 
+    // Compaction may have removed the record at `offset`, and a later epoch may begin before the next one.
+    if log.epoch_at(offset.max(header.base_offset)) != Some(header.leader_epoch) {
+        let reason = doubt("its batch there has another epoch");
+        partition.report_loss(&reason);
+        return Err(reason);
+    }
+    Ok(header)
+}
+
+/// Returns the reason to wait if the log's batches do not confirm its conflict with the store at `offset`.
+pub(super) fn describe_doubt(offset: Offset, problem: &str) -> HintedError {
+    HintedError::new(format!(
+        "the log's leader epochs conflict with the store at offset {offset}, but {problem}; if the partition keeps \
+         waiting, see \"Repair a log whose leader epochs are in doubt\" in docs/store-claims.md"
+    ))
+}
+
+/// Returns the header of the first batch that ends after `offset`, and reports any damage that the read finds.
+fn read_local_header(partition: &Partition, offset: Offset) -> Result<Option<BatchHeader>, PartitionError> {
+    let request = ReadRequest { from: offset, until: Offset(i64::MAX), max_bytes: 1, at_least_one: true };
+    let (read, version) = {
+        let mut state = partition.lock();
+        (state.log.read(&request), state.log.version())
+    };
+    let slice = read.and_then(|read| match read {
+        LogRead::Memory(slice) => Ok(slice),
+        LogRead::File(read) => read.run(),
+    });
+    let slice = slice.map_err(|error| partition.on_read_failed(version, error))?;
+
     // A damaged batch must not make this cluster's own list look like another one's.
-    let mut bytes = Bytes::from(slice.parts.concat());
-    let batch = Batch::split_from(&mut bytes).map_err(|error| HintedError::new(error.to_string()))?;
-    batch.verify().map_err(|error| HintedError::new(error.to_string()))?;
-    Ok(Some(*batch.header()))
+    let batches = partition.verify_batches(version, &slice)?;
+    Ok(batches.first().map(|batch| *batch.header()))
 }
 
 /// Compares a list with a local log that has these offsets and epochs.

@@ -15,6 +15,7 @@ mod agreement;
 pub(crate) mod cache;
 mod chunk;
 mod chunk_table;
+mod epoch_history;
 pub(crate) mod export;
 mod lead;
 pub(super) mod lead_state;

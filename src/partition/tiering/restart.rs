@@ -18,10 +18,13 @@ use std::sync::Arc;
 
 use tracing::error;
 
+use super::agreement::{confirm_local_epoch, describe_doubt};
+use super::epoch_history::EpochHistory;
 use super::restart_rules::{self, LocalLog, RestartStep};
 use super::start_state::StartState;
+use crate::base::error::HintedError;
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::log::{LogError, ProducerVisitor};
+use crate::log::{EpochStart, LogError, ProducerVisitor};
 use crate::metadata::remote::RemoteLog;
 use crate::partition::effects::{PartitionEffect, PostUnlock};
 use crate::partition::state::{Partition, PartitionInner, Role};
@@ -138,7 +141,46 @@ impl Partition {
     /// Returns whether this replica was elected with a log that has other records than the store.
     pub(crate) fn has_diverged_from_store(&self) -> bool {
         let state = self.lock();
-        state.awaited_lead.is_some() && state.meets_rule(restart_rules::has_diverged)
+        state.awaited_lead.is_some() && state.meets_rule(|log, _| log.has_diverged)
+    }
+
+    /// Fails if `work` could follow from a conflict with the store that the batches do not confirm. Blocks on disk I/O.
+    pub(crate) fn confirm_restart(&self, work: RestartWork) -> Result<(), HintedError> {
+        // The other steps are needed whatever the log's epochs are, and an operator's choice needs no evidence.
+        let is_search = work.step == RestartStep::Adopt && !work.remote.skips_store();
+        if !is_search && work.step != RestartStep::Reset(Offset(0)) {
+            return Ok(());
+        }
+
+        let (conflict, version) = {
+            let state = self.lock();
+            (EpochHistory::of_log(&state.log).find_remote_conflict(work.remote), state.log.version())
+        };
+        let Some(offset) = conflict else { return Ok(()) };
+        let header = confirm_local_epoch(self, offset)?;
+
+        let epochs = [EpochStart { epoch: header.leader_epoch, start: header.base_offset }];
+        let batch = EpochHistory { start: header.base_offset, end: header.next_offset(), epochs: &epochs };
+        if batch.find_remote_conflict(work.remote).is_some() {
+            return Ok(());
+        }
+
+        // The conflict is in a gap that compaction has left, where the epoch file may only have a guess. A first record
+        // from the leader that has written the last remote one shows that the guess is wrong (R2).
+        let reason = describe_doubt(offset, "it has no record there, and its next record does not conflict");
+        let mut state = self.lock();
+        let is_at_start = state.log.is_unchanged_since(version) && offset == state.log.log_start();
+        if is_at_start && work.remote.segments.is_some_and(|segments| segments.last_epoch == header.leader_epoch) {
+            state.log.forget_epochs_before(header.base_offset);
+            return Err(reason);
+        }
+
+        // A search leaves the choice to an operator, but a reset would give up records because of that guess.
+        if is_search {
+            return Ok(());
+        }
+        self.report_loss(&reason);
+        Err(reason)
     }
 }
 
@@ -237,13 +279,11 @@ impl PartitionInner {
     }
 
     fn local_log(&self, remote: RemoteLog) -> LocalLog {
-        let last_offset = self.log.log_end().plus(-1);
         LocalLog {
             start: self.log.log_start(),
             end: self.log.log_end(),
             replay_start: self.log.replay_start(),
-            epoch_at_remote_end: remote.segments.and_then(|segments| self.log.epoch_at(segments.end.plus(-1))),
-            last_epoch: self.log.epoch_at(last_offset).filter(|_| last_offset >= self.log.log_start()),
+            has_diverged: EpochHistory::of_log(&self.log).find_remote_conflict(remote).is_some(),
             // Switching tiering off gives up the remote records. That needs a leader, even if the store is lost.
             // The controller keeps tiering off until the records are gone.
             knows_producers: self.log.producers_known_from() <= remote.start || !self.settings.tiering.is_enabled,

@@ -3,7 +3,7 @@
 //! Every decision depends only on the log and the metadata. No step is remembered, so a replica that crashes in the
 //! middle of a restart finds the remaining steps in the same way.
 
-use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::ids::Offset;
 use crate::base::mutants::Mutant;
 use crate::metadata::remote::RemoteLog;
 
@@ -14,10 +14,8 @@ pub(super) struct LocalLog {
     pub end: Offset,
     /// The offset from which the log has every batch. It can be below `start`.
     pub replay_start: Offset,
-    /// The leader epoch that this log has at the last offset of the remote segments.
-    pub epoch_at_remote_end: Option<LeaderEpoch>,
-    /// The leader epoch of the last record, if the log has one.
-    pub last_epoch: Option<LeaderEpoch>,
+    /// Whether the log has a record that cannot be in one history with the last remote one.
+    pub has_diverged: bool,
     /// Whether the producer state includes all visible records before `end`, or need not include them.
     pub knows_producers: bool,
     pub has_open_transaction: bool,
@@ -53,30 +51,16 @@ pub(super) fn plan_leading(log: LocalLog, remote: RemoteLog) -> Option<RestartSt
 
     // A reset that moves backwards goes to offset 0 first. After a crash, recovery keeps what follows the checkpointed
     // start, so a reset to the remote end could leave diverged records that pass for the remote log's continuation.
-    if has_diverged(log, remote) || has_lost_marker {
+    if log.has_diverged || has_lost_marker {
         return Some(RestartStep::Reset(Offset(0)));
     }
 
     lacks_state(log, remote).then_some(RestartStep::Restore(log.replay_start))
 }
 
-/// Returns whether the log has another record than the store at the last remote offset, or cannot follow that record.
-pub(super) fn has_diverged(log: LocalLog, remote: RemoteLog) -> bool {
-    let Some(segments) = remote.segments.filter(|_| remote.has_records()) else { return false };
-
-    // Epochs never fall, so a log with only older records is from a history that the store's has replaced.
-    if log.start >= segments.end {
-        return log.last_epoch.is_some_and(|epoch| epoch < segments.last_epoch);
-    }
-
-    // A crash can bring back an older local start, but not the epochs that were dropped when the start moved. The log
-    // had then followed a leader's local start to the remote end, so an unknown epoch is no sign of a divergence.
-    segments.end <= log.end && log.epoch_at_remote_end.is_some_and(|epoch| epoch != segments.last_epoch)
-}
-
 /// Returns whether the store has no visible offset that the log lacks.
 pub(super) fn covers(log: LocalLog, remote: RemoteLog) -> bool {
-    log.start <= remote.start && remote.end() <= log.end && !has_diverged(log, remote)
+    log.start <= remote.start && remote.end() <= log.end && !log.has_diverged
 }
 
 /// Returns whether the log lacks the producer state of the visible records before it. A reset leaves such a log, and so
@@ -95,7 +79,7 @@ pub(super) fn needs_comparison(log: LocalLog, remote: RemoteLog) -> bool {
 
     // An empty log has followed a leader's local start, so its state is that of uploaded records. The metadata can
     // vouch for one more case. An in-sync follower of an idle partition is always in one of the two.
-    let ends_with_remote_log = log.end == remote.end() && !has_diverged(log, remote);
+    let ends_with_remote_log = log.end == remote.end() && !log.has_diverged;
     let has_same_history = log.start == log.end || ends_with_remote_log;
 
     // The leader may have restarted its own log here, and then has no marker for a transaction that is still open.
@@ -111,29 +95,32 @@ pub(super) fn follows_remote_record(offset: Offset, remote: RemoteLog) -> bool {
 mod tests {
     use super::RestartStep::{Adopt, Reset, Restore};
     use super::*;
+    use crate::base::ids::LeaderEpoch;
     use crate::metadata::remote::RemoteSegments;
 
-    /// Returns a remote log whose segments end at offset 100, in leader epoch 3.
+    /// Returns a remote log whose segments end at offset 100.
     fn remote(start: i64) -> RemoteLog {
-        let segments = RemoteSegments { end: Offset(100), last_epoch: LeaderEpoch(3), ..RemoteSegments::default() };
+        let segments = RemoteSegments { end: Offset(100), ..RemoteSegments::default() };
         RemoteLog { start: Offset(start), segments: Some(segments), ..RemoteLog::default() }
     }
 
-    /// Returns a log all of whose records have the leader epoch `epoch`.
-    fn log(start: i64, end: i64, epoch: i32) -> LocalLog {
+    fn log(start: i64, end: i64) -> LocalLog {
         LocalLog {
             start: Offset(start),
             end: Offset(end),
             replay_start: Offset(start),
-            epoch_at_remote_end: (start < 100).then_some(LeaderEpoch(epoch)),
-            last_epoch: (start < end).then_some(LeaderEpoch(epoch)),
+            has_diverged: false,
             knows_producers: true,
             has_open_transaction: false,
         }
     }
 
+    fn diverged(start: i64, end: i64) -> LocalLog {
+        LocalLog { has_diverged: true, ..log(start, end) }
+    }
+
     fn reset_at(offset: i64) -> LocalLog {
-        LocalLog { knows_producers: false, ..log(offset, offset, 0) }
+        LocalLog { knows_producers: false, ..log(offset, offset) }
     }
 
     fn in_transaction(log: LocalLog) -> LocalLog {
@@ -143,25 +130,24 @@ mod tests {
     #[test]
     fn a_replica_leads_only_with_a_log_that_continues_the_remote_log() {
         let only_start = RemoteLog { start: Offset(50), ..RemoteLog::default() };
-        let without_snapshot = LocalLog { knows_producers: false, ..log(60, 120, 3) };
+        let without_snapshot = LocalLog { knows_producers: false, ..log(60, 120) };
         for (case, log, remote, expected) in [
-            ("complete", log(0, 120, 3), remote(0), None),
-            ("ends with the remote log", log(40, 100, 3), remote(0), None),
-            ("wholly tiered", log(100, 100, 3), remote(0), None),
-            ("only the tail", in_transaction(log(100, 120, 4)), remote(0), None),
-            ("recovered", log(0, 120, 3), remote(0).recovered(LeaderEpoch(0)), Some(Adopt)),
+            ("complete", log(0, 120), remote(0), None),
+            ("ends with the remote log", log(40, 100), remote(0), None),
+            ("wholly tiered", log(100, 100), remote(0), None),
+            ("only the tail", in_transaction(log(100, 120)), remote(0), None),
+            ("recovered", log(0, 120), remote(0).recovered(LeaderEpoch(0)), Some(Adopt)),
             ("restored", reset_at(0), remote(0), Some(Reset(Offset(100)))),
-            ("one record short", log(0, 99, 3), remote(0), Some(Reset(Offset(100)))),
-            ("longer but diverged", log(0, 120, 2), remote(0), Some(Reset(Offset(0)))),
-            ("as long but diverged", log(0, 100, 4), remote(0), Some(Reset(Offset(0)))),
-            ("the tail of a replaced history", log(100, 120, 2), remote(0), Some(Reset(Offset(0)))),
-            ("lost marker", in_transaction(log(100, 100, 3)), remote(0), Some(Reset(Offset(0)))),
+            ("one record short", log(0, 99), remote(0), Some(Reset(Offset(100)))),
+            ("longer but diverged", diverged(0, 120), remote(0), Some(Reset(Offset(0)))),
+            ("as long but diverged", diverged(0, 100), remote(0), Some(Reset(Offset(0)))),
+            ("the tail of a replaced history", diverged(100, 120), remote(0), Some(Reset(Offset(0)))),
+            ("lost marker", in_transaction(log(100, 100)), remote(0), Some(Reset(Offset(0)))),
             ("reset", reset_at(100), remote(0), Some(Restore(Offset(100)))),
             ("no snapshot", without_snapshot, remote(0), Some(Restore(Offset(60)))),
-            ("below a start without segments", log(0, 20, 3), only_start, Some(Reset(Offset(50)))),
-            ("below a start beyond the segments", log(0, 120, 3), remote(130), Some(Reset(Offset(130)))),
+            ("below a start without segments", log(0, 20), only_start, Some(Reset(Offset(50)))),
+            ("below a start beyond the segments", log(0, 120), remote(130), Some(Reset(Offset(130)))),
             ("nothing visible before it", reset_at(100), remote(100), None),
-            ("diverged only in deleted records", log(0, 120, 2), remote(100), None),
         ] {
             assert_eq!(plan_leading(log, remote), expected, "{case}");
         }
@@ -170,10 +156,10 @@ mod tests {
     #[test]
     fn a_log_covers_the_remote_log_only_if_the_store_adds_nothing() {
         for (case, log, expected) in [
-            ("complete", log(20, 100, 3), true),
-            ("starts later", log(21, 120, 3), false),
-            ("one record short", log(0, 99, 3), false),
-            ("diverged", log(0, 120, 2), false),
+            ("complete", log(20, 100), true),
+            ("starts later", log(21, 120), false),
+            ("one record short", log(0, 99), false),
+            ("diverged", diverged(0, 120), false),
         ] {
             assert_eq!(covers(log, remote(20)), expected, "{case}");
         }
@@ -184,21 +170,21 @@ mod tests {
         for (offset, expected) in [(0, false), (20, false), (21, true), (100, true), (101, false)] {
             assert_eq!(lacks_state(reset_at(offset), remote(20)), expected, "offset {offset}");
         }
-        assert!(!lacks_state(log(100, 100, 3), remote(20)));
+        assert!(!lacks_state(log(100, 100), remote(20)));
     }
 
     #[test]
     fn a_follower_needs_a_comparison_unless_the_metadata_vouches_for_its_log() {
         for (case, log, expected) in [
-            ("wholly tiered", log(100, 100, 3), false),
-            ("has not followed the local start yet", log(0, 100, 3), false),
-            ("restarted below the remote end", log(60, 60, 3), false),
-            ("beyond the remote end", in_transaction(log(0, 120, 3)), false),
-            ("nothing visible before it", in_transaction(log(0, 20, 2)), false),
-            ("diverged", log(0, 100, 2), true),
-            ("of unknown history", log(0, 60, 3), true),
-            ("truncated a marker", in_transaction(log(0, 100, 3)), true),
-            ("empty without a marker", in_transaction(log(100, 100, 3)), true),
+            ("wholly tiered", log(100, 100), false),
+            ("has not followed the local start yet", log(0, 100), false),
+            ("restarted below the remote end", log(60, 60), false),
+            ("beyond the remote end", in_transaction(log(0, 120)), false),
+            ("nothing visible before it", in_transaction(diverged(0, 20)), false),
+            ("diverged", diverged(0, 100), true),
+            ("of unknown history", log(0, 60), true),
+            ("truncated a marker", in_transaction(log(0, 100)), true),
+            ("empty without a marker", in_transaction(log(100, 100)), true),
         ] {
             assert_eq!(needs_comparison(log, remote(20)), expected, "{case}");
         }

@@ -380,7 +380,9 @@ impl Harness {
                         let last = open.last_epoch.map_or(-1, |epoch| epoch.0);
                         let (epoch, start, end) = (open.leader_epoch, open.log_start, open.log_end);
                         let rebuilding = if open.is_rebuilding { " rebuilding" } else { "" };
-                        format!("open {} epoch={epoch} start={start} end={end} last={last}{rebuilding}", open.stream.0)
+                        let doubtful = if open.is_start_in_doubt { " doubtful" } else { "" };
+                        let stream = open.stream.0;
+                        format!("open {stream} epoch={epoch} start={start} end={end} last={last}{rebuilding}{doubtful}")
                     },
                 );
                 self.output.push(text);
@@ -549,7 +551,8 @@ fn ack(args: &Args<'_>) -> Ack {
     Ack { stream: StreamId(args.position(1) as u64), offsets: LogOffsets { log_start, end: Offset(end), flushed_end } }
 }
 
-/// `open <broker> stream=21 end=10 [last=1] [epoch=the leader's] [broker=100 + id] [start=0] [rebuilding] [unverified]`
+/// `open <broker> stream=21 end=10 [last=1] [epoch=the leader's] [broker=100 + id] [start=0] [rebuilding] [unverified]
+/// [doubtful]`
 fn parse_open(args: &Args<'_>, leader_epoch: LeaderEpoch) -> (FollowerId, OpenRequest) {
     let id = args.position(1);
     let follower = FollowerId { id: NodeId(id as i32), broker_epoch: BrokerEpoch(args.value_or("broker", 100 + id)) };
@@ -559,6 +562,7 @@ fn parse_open(args: &Args<'_>, leader_epoch: LeaderEpoch) -> (FollowerId, OpenRe
         log_start: Offset(args.value_or("start", 0)),
         log_end: Offset(args.value_or("end", 0)),
         last_epoch: args.value("last").map(|epoch| LeaderEpoch(epoch as i32)),
+        is_start_in_doubt: args.has("doubtful"),
         is_rebuilding: args.has("rebuilding"),
         remote_end: Offset(0),
         needs_comparison: args.has("unverified"),

@@ -15,6 +15,11 @@ impl LocalBatches for Vec<Batch> {
         let header = self.iter().map(|batch| *batch.header()).find(|header| header.next_offset() > offset);
         std::future::ready(Ok(header))
     }
+
+    /// The histories of these tests have the right epochs. `restart/tests.rs` has logs with wrong ones.
+    fn confirm_epoch(&self, _: Offset) -> impl Future<Output = Result<(), RemoteError>> + Send {
+        std::future::ready(Ok(()))
+    }
 }
 
 /// Returns a batch of one record in epoch 3 for each character, from offset 0 on.
@@ -294,7 +299,7 @@ fn records_are_missing_unless_the_store_or_the_log_has_them_or_they_are_known_as
         ("the topic may not be tiered", RemoteLog::UNKNOWN, untiered, 500..600, None, None),
     ] {
         let log = LogHistory { remote: Some(remote), saved_start, ..history(local.start, local.end, &[]) };
-        let missing = log.find_missing_records(log.known_start(&[]), stored_end.map(Offset));
+        let missing = log.find_missing_records(log.known_start(None), stored_end.map(Offset));
         assert_eq!(missing.map(|range| range.start.0..range.end.0), expected, "{case}");
     }
 }
@@ -308,7 +313,7 @@ fn a_saved_start_deletes_no_record_of_a_later_epoch() {
         RemoteLog { start: Offset(10), segments, ..RemoteLog::default() }.recovered(LeaderEpoch(epoch))
     };
     let applied = RemoteLog { start: Offset(50), ..RemoteLog::UNKNOWN };
-    for (case, remote, local, list, expected) in [
+    for (case, remote, local, later_from, expected) in [
         ("the later records follow the deleted ones", listed(3), history(0, 90, &[(1, 0), (8, 60)]), 60, 50),
         ("the log has reused offsets", RemoteLog::UNKNOWN, history(0, 90, &[(1, 0), (8, 40)]), 60, 40),
         ("only the list has them", RemoteLog::UNKNOWN, history(80, 90, &[(8, 80)]), 40, 40),
@@ -316,20 +321,23 @@ fn a_saved_start_deletes_no_record_of_a_later_epoch() {
         ("the metadata is more recent", listed(8), history(80, 90, &[(8, 80)]), 60, 10),
     ] {
         let log = LogHistory { remote: Some(remote), saved_start, ..local };
-        assert_eq!(log.known_start(&epochs(&[(1, 0), (8, list)])), Offset(expected), "{case}");
+        let list = SegmentList { epochs: epochs(&[(1, 0), (8, later_from)]), ..list() };
+        assert_eq!(log.known_start(Some(&list)), Offset(expected), "{case}");
     }
 }
 
 #[test]
 fn recovered_metadata_neither_replaces_nor_deletes_the_records_of_a_later_leader() {
     // The metadata has leader epoch 3, and segments that end at offset 100.
-    let segments = Some(RemoteSegments { end: Offset(100), ..RemoteSegments::default() });
+    let segments = Some(RemoteSegments { end: Offset(100), last_epoch: LeaderEpoch(3), ..RemoteSegments::default() });
     for (case, remote_start, local, reused, start_without_list) in [
         ("the log continues the segments", 0, history(60, 120, &[(3, 60), (8, 100)]), None, 60),
         ("the log has missed a leader", 0, history(60, 90, &[(2, 60)]), None, 100),
         ("the later leader has written nothing", 0, history(60, 90, &[(3, 60), (8, 90)]), None, 100),
         ("the log is longer", 0, history(60, 120, &[(3, 60), (8, 80)]), Some(80), 60),
         ("the log is shorter", 0, history(60, 90, &[(3, 60), (8, 80)]), Some(80), 60),
+        ("the later records follow other ones", 0, history(60, 120, &[(2, 60), (8, 110)]), Some(60), 60),
+        ("those begin at the remote end", 0, history(100, 120, &[(2, 100), (8, 110)]), Some(100), 100),
         ("the log has been trimmed", 0, history(85, 90, &[(8, 80)]), Some(85), 85),
         ("the metadata deletes only older records", 70, history(60, 90, &[(3, 60), (8, 80)]), Some(80), 70),
         ("the metadata would delete later records", 110, history(60, 120, &[(3, 60), (8, 105)]), Some(105), 105),
@@ -339,7 +347,7 @@ fn recovered_metadata_neither_replaces_nor_deletes_the_records_of_a_later_leader
         // A second recovery, before the first has ended, finds a much higher epoch in the metadata.
         let remote = Some(remote.recovered(LeaderEpoch(3)).recovered(LeaderEpoch(900)));
         let log = LogHistory { remote, ..local };
-        assert_eq!(log.find_reused_offset(), reused.map(Offset), "{case}");
+        assert_eq!(log.find_recovered_conflict(), reused.map(Offset), "{case}");
         assert_eq!(log.start_without_list(), Some(Offset(start_without_list)), "{case}");
     }
 }
@@ -352,14 +360,37 @@ fn recovered_metadata_does_not_limit_a_list_that_has_reused_its_offsets() {
     for (recovered_epoch, is_accepted, start) in [(2, true, 60), (3, false, 80)] {
         let remote = Some(remote.recovered(LeaderEpoch(recovered_epoch)));
         let log = LogHistory { remote, ..history(100, 120, &[(3, 100)]) };
-        assert_eq!(log.accepts(&list(), Offset(100), false), is_accepted);
-        assert_eq!(log.known_start(&list().epochs), Offset(start));
+        assert_eq!(log.accepts(&list(), false), is_accepted);
+        assert_eq!(log.known_start(Some(&list())), Offset(start));
+    }
+}
+
+#[test]
+fn a_shorter_list_is_adopted_if_only_the_log_shows_that_it_has_replaced_the_recovered_one() {
+    let segments = Some(RemoteSegments { end: Offset(110), last_epoch: LeaderEpoch(4), ..RemoteSegments::default() });
+    let remote = Some(RemoteLog { segments, ..RemoteLog::default() }.recovered(LeaderEpoch(4)));
+    for (writer, local_epoch, is_accepted) in [(8, 8, true), (4, 8, false), (8, 4, false)] {
+        let list = SegmentList { leader_epoch: LeaderEpoch(writer), ..list() };
+        let log = LogHistory { remote, ..history(100, 120, &[(local_epoch, 100)]) };
+        assert_eq!(log.accepts(&list, false), is_accepted, "writer {writer}, local epoch {local_epoch}");
     }
 }
 
 #[tokio::test]
 async fn a_list_never_replaces_the_records_of_a_later_leader() {
-    // The log has epoch 4 from offset 10, and ends before the records of the lists, whose last epoch is 3.
+    // Each log has reached epoch 4. The lists end at offset 100, in epoch 3.
+    for (log, offsets) in [
+        (history(5, 15, &[(0, 5), (4, 10)]), "from offset 10 to 15"),
+        (history(20, 120, &[(2, 20), (4, 110)]), "from offset 20 to 120"),
+        (history(20, 120, &[(2, 20), (4, 120)]), "from offset 20 to 120"),
+        (history(100, 120, &[(2, 100), (4, 110)]), "from offset 100 to 120"),
+    ] {
+        check_conflicting_lists(&log, offsets).await;
+    }
+}
+
+/// Checks the choice between `log` and lists that conflict with it. A reason to wait must name the `offsets`.
+async fn check_conflicting_lists(log: &LogHistory, offsets: &str) {
     let outdated = SavedStart::NONE.outdating(MetadataIndex(9));
     let deleted = outdated.moved_to(LeaderEpoch(3), Offset(100), TieringPhase::Active);
     for (case, writers, saved_start, expected) in [
@@ -377,11 +408,11 @@ async fn a_list_never_replaces_the_records_of_a_later_leader() {
         }
 
         let remote = Some(RemoteLog { start: Offset(20), ..RemoteLog::default() });
-        let log = LogHistory { remote, saved_start, ..history(5, 15, &[(0, 5), (4, 10)]) };
+        let log = LogHistory { remote, saved_start, epochs: log.epochs.clone(), ..*log };
         let objects = bucket.list_partition(KEY).await.unwrap();
         let chosen = choose_list(&bucket, KEY, objects, Takeovers::default(), &log, &batches(""), false).await;
         let adopted = chosen.map(|found| found.map(|(list, _)| list.version.index.0));
-        assert_eq!(adopted.map_err(|error| error.to_string().contains("from offset 10 to 15")), expected, "{case}");
+        assert_eq!(adopted.map_err(|error| error.to_string().contains(offsets)), expected, "{case}, {offsets}");
     }
 }
 
@@ -407,7 +438,8 @@ fn a_list_is_adopted_unless_a_later_leader_has_contradicted_it() {
         ("has won an election since", history(0, 120, &[(1, 0), (4, 120)]), [false, false]),
         ("has a longer remote log", LogHistory { remote, ..history(100, 120, &[(4, 100)]) }, [false, false]),
     ] {
-        let accepted = [false, true].map(|must_continue| log.accepts(&list(), Offset(100), must_continue));
+        let is_replaced = log.find_replacement_of(&list()).is_some();
+        let accepted = [false, true].map(|must_continue| !is_replaced && log.accepts(&list(), must_continue));
         assert_eq!(accepted, expected, "the log {case}");
     }
 }

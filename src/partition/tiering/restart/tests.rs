@@ -149,6 +149,7 @@ impl Replica {
             log_start: REMOTE_END,
             log_end: REMOTE_END,
             last_epoch: None,
+            is_start_in_doubt: false,
             is_rebuilding: false,
             remote_end,
             needs_comparison: false,
@@ -171,6 +172,7 @@ impl Replica {
         while let Some(work) = self.partition.next_restart_work() {
             assert!(!steps.contains(&work.step), "{:?} had no effect", work.step);
             steps.push(work.step);
+            self.partition.confirm_restart(work).map_err(|error| PartitionError::Storage(error.to_string()))?;
             match work.step {
                 RestartStep::Reset(at) => self.reset(at)?,
                 RestartStep::Restore(_) => self.partition.restore_start(&remote_state())?,
@@ -240,11 +242,17 @@ fn diverged_replica() -> Replica {
 }
 
 /// Returns a follower that starts at the remote end, has `count` later segments of one record, and no snapshot.
-fn replica_without_snapshots(count: i32) -> Replica {
-    let mut replica = Replica::with_records(REMOTE_EPOCH, batches(PRODUCER, 4));
-    for (number, mut tail) in (0..).zip(batches(ProducerId(8), count)) {
-        let base_offset = REMOTE_END.plus(number);
-        tail.assign(base_offset, TAIL_EPOCH);
+fn replica_without_snapshots(count: usize) -> Replica {
+    replica_with_tail(REMOTE_EPOCH, &vec![TAIL_EPOCH; count])
+}
+
+/// Like [`replica_without_snapshots`], but with the given epochs for the deleted records and for each later segment.
+fn replica_with_tail(deleted_epoch: LeaderEpoch, epochs: &[LeaderEpoch]) -> Replica {
+    let mut replica = Replica::with_records(deleted_epoch, batches(PRODUCER, 4));
+    for (number, epoch) in (0..).zip(epochs) {
+        let base_offset = REMOTE_END.plus(i64::from(number));
+        let mut tail = batch(ProducerId(8), number);
+        tail.assign(base_offset, *epoch);
         replica.partition.lock().log.roll(WallMillis(0)).unwrap();
         let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset };
         let marks = Watermarks::new(base_offset.plus(1), REMOTE_END);
@@ -253,6 +261,16 @@ fn replica_without_snapshots(count: i32) -> Replica {
     replica.partition.lock().log.remove_snapshots(|_| true).unwrap();
     replica.partition.flush(|_| {}).unwrap();
     replica.checkpointed_start = REMOTE_END;
+    replica
+}
+
+/// Returns a follower that has had one record in each of two epochs. Compaction has removed the offsets from 1 to 4.
+fn replica_with_gap(before: LeaderEpoch, after: LeaderEpoch, start: Offset) -> Replica {
+    let replica = Replica::with_records(before, batches(PRODUCER, 1));
+    let mut tail = batch(ProducerId(8), 0);
+    tail.assign(Offset(5), after);
+    let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset: Offset(1) };
+    replica.partition.on_data(&header, Watermarks::new(Offset(6), start), &[tail]).unwrap();
     replica
 }
 
@@ -422,6 +440,7 @@ fn a_leader_that_lacks_records_after_the_remote_end_makes_way_for_a_follower_tha
             log_start: follower_start,
             log_end: Offset(8),
             last_epoch: Some(REMOTE_EPOCH),
+            is_start_in_doubt: false,
             is_rebuilding: false,
             remote_end: REMOTE_END,
             needs_comparison: false,
@@ -433,6 +452,118 @@ fn a_leader_that_lacks_records_after_the_remote_end_makes_way_for_a_follower_tha
 
         partition.enforce_retention().unwrap();
         assert_eq!(partition.is_damaged(), is_damaged, "the follower starts at {follower_start}");
+    }
+}
+
+#[test]
+fn a_log_whose_first_record_is_older_than_the_last_remote_one_is_restarted() {
+    let mut replica = replica_with_tail(LeaderEpoch(2), &[LeaderEpoch(2), TAIL_EPOCH]);
+    replica.lead();
+    replica.restart().unwrap();
+    assert_eq!(replica.partition.end_with_epoch(), LogEnd { epoch: EPOCH, offset: REMOTE_END });
+    assert_eq!(replica.producers(), [(PRODUCER, 3)]);
+}
+
+#[test]
+fn a_log_that_has_diverged_only_from_deleted_records_is_kept() {
+    let replica = diverged_replica();
+    replica.partition.lock().remote.as_mut().unwrap().start = REMOTE_END;
+    replica.lead();
+    assert_eq!(replica.partition.end_with_epoch(), LogEnd { epoch: EPOCH, offset: Offset(6) });
+}
+
+#[test]
+fn an_epoch_that_has_no_record_in_the_log_does_not_conflict_with_the_store() {
+    let mut replica = replica_with_gap(LeaderEpoch(2), REMOTE_EPOCH, REMOTE_END);
+
+    replica.lead();
+    assert!(replica.restart().is_err(), "the step was planned with the wrong epoch");
+    assert!(replica.restart().unwrap().is_empty());
+    assert_eq!(replica.partition.end_with_epoch(), LogEnd { epoch: EPOCH, offset: Offset(6) });
+    assert!(!replica.partition.is_damaged());
+}
+
+#[test]
+fn a_conflict_in_a_gap_restarts_a_log_only_if_the_next_batch_conflicts_too() {
+    for (after, start, is_restarted) in [
+        (LeaderEpoch(2), Offset(0), true),
+        (LeaderEpoch(2), REMOTE_END, true),
+        (REMOTE_EPOCH, Offset(0), false),
+        (TAIL_EPOCH, Offset(0), false),
+        (TAIL_EPOCH, REMOTE_END, false),
+    ] {
+        let case = format!("epoch {after}, start {start}");
+        let mut replica = replica_with_gap(LeaderEpoch(1), after, start);
+        replica.lead();
+        assert_eq!(replica.restart().is_ok(), is_restarted, "{case}");
+        assert_eq!(replica.partition.is_damaged(), !is_restarted, "{case}");
+        assert_eq!(replica.partition.log_ends().end, if is_restarted { REMOTE_END } else { Offset(6) }, "{case}");
+    }
+}
+
+#[test]
+fn a_conflict_in_a_gap_leaves_the_choice_to_the_operator_during_a_recovery() {
+    for start in [Offset(0), REMOTE_END] {
+        let replica = replica_with_gap(LeaderEpoch(2), TAIL_EPOCH, start);
+        let recovered = replica.partition.remote_log().map(|remote| remote.recovered(REMOTE_EPOCH));
+        replica.partition.lock().remote = recovered;
+        replica.lead();
+
+        let work = replica.partition.next_restart_work().unwrap();
+        assert_eq!(work.step, RestartStep::Adopt);
+        replica.partition.confirm_restart(work).unwrap();
+        assert!(replica.partition.has_diverged_from_store(), "the log starts at {start}");
+        assert!(!replica.partition.is_damaged(), "the log starts at {start}");
+    }
+}
+
+/// Returns a follower whose first batch conflicts with the store, and is corrupt.
+fn replica_with_corrupt_conflict() -> Replica {
+    let mut replica = replica_with_tail(LeaderEpoch(2), &[LeaderEpoch(2), TAIL_EPOCH]);
+    let disk: &dyn Disk = &replica.disk;
+    let segment = Path::new(DIR).join("00000000000000000004.log");
+    let mut bytes = disk.read(&segment).unwrap().unwrap();
+    *bytes.last_mut().unwrap() ^= 1;
+    disk.replace(&segment, &bytes).unwrap();
+    replica.recover_from(LastShutdown::Crash, Offset(6));
+    replica
+}
+
+#[test]
+fn a_leader_makes_way_if_the_batch_that_would_confirm_a_conflict_is_corrupt() {
+    let mut replica = replica_with_corrupt_conflict();
+    replica.lead();
+    assert!(replica.restart().is_err() && replica.partition.is_damaged());
+}
+
+#[test]
+fn a_recovery_without_the_store_does_not_confirm_a_conflict() {
+    let replica = replica_with_corrupt_conflict();
+    let mut remote = replica.partition.remote_log().unwrap().recovered(REMOTE_EPOCH);
+    remote.recovery.as_mut().unwrap().skips_store = true;
+    replica.partition.lock().remote = Some(remote);
+    replica.lead();
+
+    let work = replica.partition.next_restart_work().unwrap();
+    replica.partition.confirm_restart(work).unwrap();
+}
+
+#[test]
+fn a_corrupt_epoch_file_does_not_make_a_leader_give_up_its_log() {
+    for start in [Offset(0), REMOTE_END] {
+        let mut replica = replica_with_tail(REMOTE_EPOCH, &[REMOTE_EPOCH, TAIL_EPOCH]);
+        replica.checkpointed_start = start;
+
+        // One bit of the first epoch has changed. Recovery scans only the last segment, so it does not notice.
+        let disk: &dyn Disk = &replica.disk;
+        let corrupt = format!("0\n2\n2 {start}\n4 5\n");
+        disk.replace(&Path::new(DIR).join("leader-epoch-checkpoint"), corrupt.as_bytes()).unwrap();
+        replica.recover_from(LastShutdown::Crash, Offset(6));
+
+        replica.lead();
+        let result = replica.restart();
+        assert_eq!(replica.partition.log_ends().end, Offset(6), "the log starts at {start}");
+        assert!(result.is_err() && replica.partition.is_damaged(), "the log starts at {start}");
     }
 }
 

@@ -16,6 +16,7 @@
 //! The test with an S3 server is a Python program, which `.ci/nightly tiering` runs for longer.
 
 mod clones;
+mod corrupt_epochs;
 mod faults;
 mod lifecycle;
 mod lost_metadata;
