@@ -156,7 +156,7 @@ pub(super) const STATIC: &[Key] = &scoped(
         // Tiered storage. The URL has no constraint here, because that error would repeat a password in it.
         unset("dohle.remote.url", ValueType::Text).doc(
             "Object store for tiered storage, as s3://BUCKET/PREFIX or file:///DIRECTORY, identical on every broker. \
-             The AWS_ environment variables provide the credentials. If not set, no topic can be tiered.",
+             The AWS_ variables, a profile or a role provide the credentials. If not set, no topic can be tiered.",
         ),
         int("dohle.remote.check.interval.ms", MINUTE).at_least(1).doc(
             "Interval at which the cluster confirms that it alone uses its directory in the object store, backs up \

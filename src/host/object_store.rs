@@ -2,6 +2,7 @@
 //!
 //! This file has what both share: it validates keys, sets the deadline of each call, and sorts listings.
 
+mod aws_profile;
 mod bounded_http;
 mod directory;
 mod s3;

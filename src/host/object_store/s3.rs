@@ -24,6 +24,7 @@ use object_store::{
 };
 use reqwest::Url;
 
+use super::aws_profile::{Variables, add_profile_credentials};
 use super::bounded_http::BoundedConnector;
 use crate::base::clock::WallMillis;
 use crate::base::executor::BoxFuture;
@@ -69,13 +70,17 @@ impl S3Store {
         // Each call has a deadline that depends on its size, so the client needs none.
         let options = ClientOptions::new().with_timeout_disabled().with_pool_idle_timeout(IDLE_CONNECTION_TIMEOUT);
         let mut builder = AmazonS3Builder::new().with_client_options(options).with_retry(RETRIES);
-        for (name, value) in environment {
-            // A value from a file or a Kubernetes Secret often ends with a line break.
-            let value = value.trim();
+
+        // A value from a file or a Kubernetes Secret often ends with a line break.
+        let trimmed = environment.map(|(name, value)| (name, value.trim().to_owned()));
+        let mut variables: Variables = trimmed.filter(|(_, value)| !value.is_empty()).collect();
+        add_profile_credentials(&mut variables)?;
+
+        for (name, value) in variables {
             let key = name.to_ascii_lowercase().parse::<AmazonS3ConfigKey>().ok();
-            let Some(key) = key.filter(|_| name.starts_with("AWS_") && !value.is_empty()) else { continue };
+            let Some(key) = key.filter(|_| name.starts_with("AWS_")) else { continue };
             if matches!(key, AmazonS3ConfigKey::Endpoint | AmazonS3ConfigKey::S3Endpoint) {
-                let endpoint = parse_endpoint(&name, value)?;
+                let endpoint = parse_endpoint(&name, &value)?;
                 if endpoint.scheme() == "http" {
                     builder = builder.with_allow_http(true);
                 }

@@ -212,29 +212,45 @@ async fn a_hung_mount_holds_a_limited_number_of_threads() {
 }
 
 fn open_s3(endpoint: &str) -> std::io::Result<S3Store> {
-    let variables = [
-        ("AWS_ENDPOINT_URL", endpoint),
+    let credentials = [
         ("AWS_ACCESS_KEY_ID", "the-key\n"),
         ("AWS_SECRET_ACCESS_KEY", "the-secret"),
         ("AWS_SESSION_TOKEN", "the-token"),
+    ];
+    open_s3_with(endpoint, &credentials)
+}
+
+fn open_s3_with(endpoint: &str, credentials: &[(&str, &str)]) -> std::io::Result<S3Store> {
+    let common = [
+        ("AWS_ENDPOINT_URL", endpoint),
+        ("AWS_METADATA_ENDPOINT", endpoint),
         // An explicit proxy that excludes the server overrides the proxy of the machine that runs the test.
         ("AWS_PROXY_URL", "http://127.0.0.1:1"),
         ("AWS_PROXY_EXCLUDES", "127.0.0.1"),
     ];
-    let environment = variables.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
+    let environment = common.iter().chain(credentials).map(|&(name, value)| (name.to_owned(), value.to_owned()));
     S3Store::open("logs", "eu/".to_owned(), environment)
 }
 
+/// The first line and the headers of each request that a server has received.
+type Requests = Arc<Mutex<Vec<String>>>;
+
+/// Returns a store with fixed credentials for a new server. See [`start_server`].
+async fn serve(responses: &[(&str, &str)]) -> (S3Store, Requests) {
+    let (endpoint, requests) = start_server(responses).await;
+    (open_s3(&endpoint).unwrap(), requests)
+}
+
 /// Starts a server that sends these responses to requests without a body, and repeats the last one. Each has a status,
-/// which further header lines may follow, and a body. Also returns the first line of each request.
-async fn serve(responses: &[(&str, &str)]) -> (S3Store, Arc<Mutex<Vec<String>>>) {
+/// which further header lines may follow, and a body. Returns the server's URL.
+async fn start_server(responses: &[(&str, &str)]) -> (String, Requests) {
     let format_response = |(status, body): &(&str, &str)| {
         let headers = "ETag: \"1\"\r\nLast-Modified: Tue, 05 Nov 2024 15:01:15 GMT\r\nConnection: close";
         format!("HTTP/1.1 {status}\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
     };
     let responses: Vec<String> = responses.iter().map(format_response).collect();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let store = open_s3(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+    let endpoint = format!("http://{}", listener.local_addr().unwrap());
 
     let requests = Arc::new(Mutex::new(Vec::new()));
     let received = Arc::clone(&requests);
@@ -242,14 +258,17 @@ async fn serve(responses: &[(&str, &str)]) -> (S3Store, Arc<Mutex<Vec<String>>>)
         for index in 0_usize.. {
             let (mut socket, _) = listener.accept().await.unwrap();
             let mut lines = BufReader::new(&mut socket).lines();
-            let first = lines.next_line().await.unwrap().unwrap();
-            received.lock().push(first);
-            while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+            let mut request = String::new();
+            while !request.ends_with("\n\n") {
+                request += &lines.next_line().await.unwrap().unwrap();
+                request += "\n";
+            }
+            received.lock().push(request);
             let response = &responses[index.min(responses.len() - 1)];
             drop(socket.write_all(response.as_bytes()).await); // the client may stop reading
         }
     });
-    (store, requests)
+    (endpoint, requests)
 }
 
 #[tokio::test]
@@ -269,7 +288,7 @@ async fn s3_reads_distinguish_short_and_missing_objects_from_failures() {
         let read = store.get("a/b", 2..u64::MAX).await.map_err(|error| error.kind());
         assert_eq!(read, expected.map(Bytes::from), "{response:?}");
     }
-    assert_eq!(requests.lock()[0], "GET /logs/eu/a/b HTTP/1.1");
+    assert_eq!(requests.lock()[0].lines().next(), Some("GET /logs/eu/a/b HTTP/1.1"));
 }
 
 #[tokio::test]
@@ -318,4 +337,108 @@ async fn s3_listings_are_bounded_in_bytes() {
     assert_eq!(store.list("a/", 2).await.unwrap().len(), 0);
     let error = store.list("a/", 2).await.unwrap_err();
     assert!(error.to_string().contains("too large"), "{error}");
+}
+
+/// The response of a container's or an instance's service for credentials.
+const ROLE_CREDENTIALS: &str = r#"{
+    "AccessKeyId": "role-key", "SecretAccessKey": "s", "Token": "role-token", "Expiration": "2999-01-01T00:00:00Z"
+}"#;
+
+/// Returns a home directory whose credentials file has several profiles.
+fn home_with_profiles() -> TempDir {
+    let home = TempDir::new().unwrap();
+    let lines = [
+        "[default]",
+        "aws_access_key_id = default-key",
+        "# aws_access_key_id = old-key",
+        "aws_secret_access_key = the-secret",
+        "[ logs ] ; a comment",
+        "AWS_ACCESS_KEY_ID=logs-key",
+        "aws_secret_access_key=the-secret",
+        "aws_session_token=logs-token==",
+        "[incomplete]",
+        "aws_access_key_id =",
+        "aws_secret_access_key = the-secret",
+        "[assuming]",
+        "aws_access_key_id = the-key",
+        "aws_secret_access_key = the-secret",
+        "role_arn = arn:aws:iam::123456789012:role/dohle",
+    ];
+    fs::create_dir(home.path().join(".aws")).unwrap();
+    fs::write(home.path().join(".aws/credentials"), lines.join("\r\n")).unwrap();
+    home
+}
+
+/// Reads an object, and checks the key and the session token with which that request was signed.
+async fn assert_signed_with(store: &S3Store, requests: &Requests, key: &str, token: Option<&str>) {
+    store.get("key", 0..0).await.unwrap();
+    let request = requests.lock().last().unwrap().clone();
+    assert!(request.contains(&format!("Credential={key}/")), "{request}");
+    assert_eq!(request.lines().find_map(|line| line.strip_prefix("x-amz-security-token: ")), token);
+}
+
+#[tokio::test]
+async fn s3_uses_a_profile_unless_the_environment_has_keys() {
+    let home = home_with_profiles();
+    let file = home.path().join(".aws/credentials");
+    let in_home = ("HOME", home.path().to_str().unwrap());
+    let in_file = ("AWS_SHARED_CREDENTIALS_FILE", file.to_str().unwrap());
+    let logs = ("AWS_PROFILE", "logs");
+
+    let (endpoint, requests) = start_server(&[("200 OK", "")]).await;
+    for (variables, key, token) in [
+        (vec![in_home, ("AWS_SESSION_TOKEN", "stale")], "default-key", None),
+        (vec![in_home, logs], "logs-key", Some("logs-token==")),
+        (vec![in_home, ("AWS_WEB_IDENTITY_TOKEN_FILE", "/without-a-role")], "default-key", None),
+        (vec![in_file, ("AWS_ACCESS_KEY_ID", "")], "default-key", None),
+        (vec![in_home, logs, ("AWS_ACCESS_KEY_ID", "own-key"), ("AWS_SECRET_ACCESS_KEY", "s")], "own-key", None),
+    ] {
+        let store = open_s3_with(&endpoint, &variables).unwrap();
+        assert_signed_with(&store, &requests, key, token).await;
+    }
+}
+
+#[test]
+fn s3_does_not_fall_back_to_a_role_if_the_selected_profile_is_unusable() {
+    let home = home_with_profiles();
+    let in_home = ("HOME", home.path().to_str().unwrap());
+    for (variables, expected) in [
+        (vec![in_home, ("AWS_PROFILE", "other")], "the file has no such profile"),
+        (vec![in_home, ("AWS_PROFILE", "incomplete")], "it must have aws_access_key_id"),
+        (vec![in_home, ("AWS_PROFILE", "assuming")], "no role_arn"),
+        (vec![in_home, ("AWS_SHARED_CREDENTIALS_FILE", "/missing")], "default in /missing"),
+        (vec![("AWS_PROFILE", "logs")], "HOME is not set"),
+    ] {
+        let Err(error) = open_s3_with("http://127.0.0.1:1", &variables) else { panic!("{variables:?} was accepted") };
+        let message = error.to_string();
+        assert!(message.contains(expected) && !message.contains("the-"), "{message}");
+    }
+}
+
+#[tokio::test]
+async fn s3_uses_the_role_of_an_instance_without_other_credentials() {
+    let home = home_with_profiles();
+    fs::write(home.path().join(".aws/credentials"), "[default]\nregion = eu-west-1\n").unwrap();
+    for home in [home.path().to_str().unwrap(), "/missing"] {
+        let responses = ["session", "dohle", ROLE_CREDENTIALS, ""].map(|body| ("200 OK", body));
+        let (endpoint, requests) = start_server(&responses).await;
+        let store = open_s3_with(&endpoint, &[("HOME", home)]).unwrap();
+        assert_signed_with(&store, &requests, "role-key", Some("role-token")).await;
+    }
+}
+
+#[tokio::test]
+async fn s3_uses_the_role_of_a_pod() {
+    let directory = TempDir::new().unwrap();
+    let token_file = directory.path().join("token");
+    fs::write(&token_file, "pod-token").unwrap();
+    let (endpoint, requests) = start_server(&[("200 OK", ROLE_CREDENTIALS), ("200 OK", "")]).await;
+    let variables = [
+        ("AWS_CONTAINER_CREDENTIALS_FULL_URI", endpoint.as_str()),
+        ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token_file.to_str().unwrap()),
+    ];
+
+    let store = open_s3_with(&endpoint, &variables).unwrap();
+    assert_signed_with(&store, &requests, "role-key", Some("role-token")).await;
+    assert!(requests.lock()[0].contains("authorization: pod-token"));
 }
