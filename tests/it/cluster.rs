@@ -7,7 +7,6 @@
 //! `tests/clients/kafka-server.sh`. Running a test against Apache Kafka verifies that it expects Kafka's real
 //! behaviour.
 
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -19,6 +18,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::net::TcpSocket;
 
 use crate::harness;
 use crate::health::json_at;
@@ -370,7 +370,12 @@ pub fn free_address() -> String {
     let host = loopback_host();
     loop {
         let address = format!("{host}:{}", NEXT.fetch_add(1, Ordering::Relaxed));
-        if TcpListener::bind(&address).is_ok() {
+
+        // A process that another test is starting inherits this socket until its `exec`. The socket must not listen,
+        // because it would then keep the node from binding the address.
+        let probe = TcpSocket::new_v4().unwrap();
+        probe.set_reuseaddr(true).unwrap();
+        if probe.bind(address.parse().unwrap()).is_ok() {
             return address;
         }
     }
