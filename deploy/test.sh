@@ -15,7 +15,8 @@ source tests/runner.sh
 # An integration test belongs to an area if it is in a module of that name. The containers have a script of their own.
 module_areas=(java python go node all_languages browser prometheus utilities)
 
-# Most integration tests mainly wait. tests/it/harness.rs sets lower limits for those that start clusters or JVMs.
+# Most integration tests mainly wait. tests/it/harness.rs sets lower limits for those that start clusters or JVMs. Those
+# in a module named `alone` need a core for their node, so they run one at a time after the others.
 threads=--test-threads=$((4 * $(nproc)))
 
 run_core() {
@@ -26,7 +27,8 @@ run_core() {
     run_tests unit --lib --quiet
     run_step doc cargo test --doc
     for area in "${module_areas[@]}"; do skips+=(--skip "::$area::"); done
-    TEST_ONLY_KCAT=1 run_tests integration --test=it "$threads" "${skips[@]}"
+    TEST_ONLY_KCAT=1 run_tests integration --test=it "$threads" "${skips[@]}" --skip ::alone::
+    run_tests alone --test=it --test-threads=1 ::alone::
     run_step simulator cargo test --test=sim
 }
 

@@ -108,40 +108,46 @@ fn a_member_with_a_name_above_the_limit_is_rejected() {
     assert_eq!(alice.call(5, &join).error_code, ErrorCode::None);
 }
 
-#[test]
-fn a_user_that_repeats_slow_requests_waits_while_another_is_served() {
-    let (node, mut alice) = start();
-    let mut bob = node.log_in("bob");
-    let names = (0..100_000).map(|number| format!("{number:06}").into()).collect();
-    let join = ConsumerGroupHeartbeatRequest { subscribed_topic_names: Some(names), ..consumer_join("large") };
-    assert_eq!(alice.call_latest(&join).error_code, ErrorCode::None);
+/// A user only waits once its requests use more than a quarter of a core. The node does not get that much while other
+/// tests run, so `deploy/test.sh` runs this module after them.
+mod alone {
+    use super::*;
 
-    // This request is tiny, but makes the coordinator rebuild the subscription from all of its names.
-    let slow = ConsumerGroupHeartbeatRequest {
-        subscribed_topic_names: None,
-        subscribed_topic_regex: Some(Text::default()),
-        ..consumer_join("large")
-    };
+    #[test]
+    fn a_user_that_repeats_slow_requests_waits_while_another_is_served() {
+        let (node, mut alice) = start();
+        let mut bob = node.log_in("bob");
+        let names = (0..100_000).map(|number| format!("{number:06}").into()).collect();
+        let join = ConsumerGroupHeartbeatRequest { subscribed_topic_names: Some(names), ..consumer_join("large") };
+        assert_eq!(alice.call_latest(&join).error_code, ErrorCode::None);
 
-    // Only requests with the same API and group as the slow ones wait.
-    let quick = ConsumerGroupHeartbeatRequest {
-        group_id: "large".into(),
-        member_id: "missing".into(),
-        member_epoch: 1,
-        ..Default::default()
-    };
-    let measure_waits = || {
-        for _ in 0..5 {
-            assert_eq!(alice.call_latest(&slow).error_code, ErrorCode::None);
-        }
-        let sent = Instant::now();
-        alice.send(1, &quick);
-        assert_eq!(bob.call(1, &quick).error_code, ErrorCode::UnknownMemberId);
-        let bob_wait = sent.elapsed();
-        assert_eq!(alice.read_response::<ConsumerGroupHeartbeatRequest>(1).error_code, ErrorCode::UnknownMemberId);
-        (sent.elapsed(), bob_wait)
-    };
-    poll_until("only the first user waits", measure_waits, |(alice_wait, bob_wait)| {
-        *alice_wait > *bob_wait + Duration::from_millis(50)
-    });
+        // This request is tiny, but makes the coordinator rebuild the subscription from all of its names.
+        let slow = ConsumerGroupHeartbeatRequest {
+            subscribed_topic_names: None,
+            subscribed_topic_regex: Some(Text::default()),
+            ..consumer_join("large")
+        };
+
+        // Only requests with the same API and group as the slow ones wait.
+        let quick = ConsumerGroupHeartbeatRequest {
+            group_id: "large".into(),
+            member_id: "missing".into(),
+            member_epoch: 1,
+            ..Default::default()
+        };
+        let measure_waits = || {
+            for _ in 0..5 {
+                assert_eq!(alice.call_latest(&slow).error_code, ErrorCode::None);
+            }
+            let sent = Instant::now();
+            alice.send(1, &quick);
+            assert_eq!(bob.call(1, &quick).error_code, ErrorCode::UnknownMemberId);
+            let bob_wait = sent.elapsed();
+            assert_eq!(alice.read_response::<ConsumerGroupHeartbeatRequest>(1).error_code, ErrorCode::UnknownMemberId);
+            (sent.elapsed(), bob_wait)
+        };
+        poll_until("only the first user waits", measure_waits, |(alice_wait, bob_wait)| {
+            *alice_wait > *bob_wait + Duration::from_millis(50)
+        });
+    }
 }
