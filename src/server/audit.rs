@@ -215,8 +215,11 @@ impl AuditLog {
         let AuditStatus { error, lost_events, last_sequence } = self.status();
         let is_failing = self.is_enabled() && error.is_some();
         out.gauge("dohle_audit_failing", "1 while the audit log cannot be written.").value(u8::from(is_failing));
-        let help = "Audit events that were dropped because their principal's share of the backlog was full.";
-        out.counter("dohle_audit_lost_events_total", help).value(lost_events);
+        out.counter(
+            "dohle_audit_lost_events_total",
+            "Audit events that were dropped because their principal's share of the backlog was full.",
+        )
+        .value(lost_events);
         let backlog_bytes = self.0.backlog.lock().bytes();
         out.gauge("dohle_audit_backlog_bytes", "Memory of the audit events that wait to be written.")
             .value(backlog_bytes);

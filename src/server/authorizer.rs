@@ -257,9 +257,10 @@ impl NodeAuthorizer {
             "Accesses that the ACLs did not allow. `enforced` is false for those that an audit let through.",
         );
         for ((resource_type, operation, is_enforced), count) in counts {
-            let labels: [(_, &dyn std::fmt::Display); 3] =
-                [("resource_type", &resource_type), ("operation", &operation), ("enforced", &is_enforced)];
-            denied.sample(&labels, count);
+            denied.sample(
+                &[("resource_type", &resource_type), ("operation", &operation), ("enforced", &is_enforced)],
+                count,
+            );
         }
     }
 

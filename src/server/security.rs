@@ -139,16 +139,20 @@ impl NodeSecurity {
     /// Writes the metrics for this node's security stage, its audit log and its connections to other nodes.
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {
         self.audit.write_metrics(out);
-        let help = "The security stage that this node applies, from 0 (open) to 5 (locked).";
-        out.gauge("dohle_security_stage", help).value(self.applied_stage().code());
-        let help = "Open connections to and from other nodes, for each loaded secret and for plaintext (`none`).";
-        let mut connections = out.gauge("dohle_peer_connections", help);
+        out.gauge("dohle_security_stage", "The security stage that this node applies, from 0 (open) to 5 (locked).")
+            .value(self.applied_stage().code());
+        let mut connections = out.gauge(
+            "dohle_peer_connections",
+            "Open connections to and from other nodes, for each loaded secret and for plaintext (`none`).",
+        );
         connections.sample(&[("secret", &"none")], self.peers.count_connections(None));
         for secret in self.cluster_secret().iter().flat_map(|secret| secret.fingerprints()) {
             connections.sample(&[("secret", &secret)], self.peers.count_connections(Some(secret)));
         }
-        let help = "Connections to and from other nodes that failed to authenticate.";
-        let mut failures = out.counter("dohle_peer_authentication_failures_total", help);
+        let mut failures = out.counter(
+            "dohle_peer_authentication_failures_total",
+            "Connections to and from other nodes that failed to authenticate.",
+        );
         for reason in PeerFailure::ALL {
             failures.sample(&[("reason", &reason.label())], self.peers.count_failures(reason));
         }

@@ -97,8 +97,8 @@ fn the_command_reference_is_current() {
 
 #[test]
 fn the_metrics_reference_is_current() {
-    let mut metrics: Vec<Metric> = read_sources("src/admin").iter().flat_map(|it| scan_metrics(it)).collect();
-    assert!(!metrics.is_empty(), "no metrics were found; has their source directory moved?");
+    let mut metrics: Vec<Metric> = read_sources("src").iter().flat_map(|it| scan_metrics(it)).collect();
+    assert!(!metrics.is_empty(), "no metrics were found; has the form of their declarations changed?");
     metrics.sort_by(|a, b| a.name.cmp(&b.name));
     let mut page = format!("{METRICS_INTRO}\n{}", table_header(&["Metric", "Type", "Labels", "Description"]));
     for Metric { name, help, labels } in &metrics {
