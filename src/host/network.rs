@@ -65,7 +65,12 @@ fn raise_backlog(listener: TcpListener) -> io::Result<TcpListener> {
 
 impl Listener for TcpListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>> {
-        Box::pin(async move { Self::accept(self).await.map(|(socket, from)| into_connection(socket, Some(from))) })
+        Box::pin(async move {
+            let (socket, mut from) = Self::accept(self).await?;
+            // A dual-stack socket reports an IPv4 client as `::ffff:192.0.2.1`, which a search of the logs would miss.
+            from.set_ip(from.ip().to_canonical());
+            Ok(into_connection(socket, Some(from)))
+        })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -183,6 +188,17 @@ mod tests {
         let mut server = listener.accept().await.unwrap().detach().unwrap().attach().unwrap();
         assert!(server.read_u8().await.is_err());
         assert_eq!(server.peer_addr().unwrap(), from);
+    }
+
+    #[tokio::test]
+    async fn an_ipv4_client_of_a_dual_stack_socket_has_its_ipv4_address() {
+        // This address makes the socket an IPv6 one, like the wildcard address, but keeps it on loopback.
+        let Ok(mut listener) = TcpNetwork.listen("[::ffff:127.0.0.1]:0").await else {
+            return; // the machine has no IPv6
+        };
+        let client = TcpStream::connect(("127.0.0.1", listener.local_addr().unwrap().port())).await.unwrap();
+        let server = listener.accept().await.unwrap();
+        assert_eq!(server.peer_addr().unwrap(), client.local_addr().unwrap());
     }
 
     /// Sends a `/proc` file to simulate a file system that does not support `sendfile`.
