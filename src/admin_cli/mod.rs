@@ -248,8 +248,8 @@ impl AdminCommand {
         match self {
             Self::Quorum(WithTarget { command: QuorumCommand::Recover(_), .. }) => None,
             Self::Quorum(_) | Self::Node(_) | Self::Audit(_) => Some("node"),
-            // `dohle group reset` creates the group if needed, so its "not found" errors are always about a topic.
-            Self::Topic(_) | Self::Group(WithTarget { command: groups::GroupCommand::Reset(_), .. }) => Some("topic"),
+            Self::Topic(_) => Some("topic"),
+            Self::Group(WithTarget { command: groups::GroupCommand::Reset(args), .. }) => Some(args.resource()),
             Self::Group(_) => Some("group"),
             Self::Explain(args) => Some(args.command.resource()),
             Self::Schema(_) => Some("schema"),

@@ -124,7 +124,11 @@ fn explain(args: ExplainArgs, cluster: &ClusterAccess, world: &World, console: &
     let running = match config.is_none().then(|| cluster.look_up(&key, owner, world)) {
         Some(Ok(running)) => Ok(running),
         Some(Err(error)) if !is_local_enough => return fail(error, cluster, console),
-        Some(Err(error)) => Err(HintedError::new(error.message.lines().next().unwrap_or_default())),
+        Some(Err(error)) => {
+            // The reason must fit on one line. A colon would introduce the details on the following ones.
+            let summary = error.message.lines().next().unwrap_or_default();
+            Err(HintedError::new(summary.trim_end_matches(':')))
+        }
         None => Err(HintedError::new("--config was given")),
     };
     let look_up = |found| running.as_ref().map(|running| running.values(&key, found)).map_err(HintedError::clone);

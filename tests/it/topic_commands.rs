@@ -86,6 +86,12 @@ fn explain_without_a_cluster_says_that_it_shows_the_local_configuration() {
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success() && text.contains("local configuration only: cannot connect to"), "{text}");
     assert_eq!(json_at(&address, "config explain num.partitions")[0]["source"], "local");
+
+    let addresses = format!("{address},{}", free_address());
+    let output =
+        Command::new(DOHLE).args(["config", "explain", "num.partitions", "--admin", &addresses]).output().unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(text.contains("local configuration only: cannot use any of the listed nodes\n"), "{text}");
 }
 
 #[test]

@@ -85,6 +85,11 @@ pub(crate) struct ResetTarget {
 }
 
 impl ResetArgs {
+    /// Returns the kind of resource that can be missing. A reset of named topics creates the group if needed.
+    pub(crate) fn resource(&self) -> &'static str {
+        if self.scope.all_topics { "group" } else { "topic" }
+    }
+
     pub(super) fn into_request(self, now: WallMillis) -> ResetGroupRequest {
         let Self { group, scope, to, execute, dry_run, .. } = self;
         let time = to.to_datetime.or(to.by_duration.map(|ago| now.0.saturating_sub(ago)));

@@ -76,6 +76,8 @@ fn check_group_commands(protocol: &str) {
     assert!(partitions.iter().all(|partition| partition["member"]["client_id"] == "till"), "{described}");
     let (code, output) = dohle(&cluster, 2, "group describe biling");
     assert_eq!((code, output.as_str()), (Some(4), "error: group biling does not exist\nhint: did you mean billing?\n"));
+    let (code, output) = dohle(&cluster, 2, "group reset other --all-topics --to-earliest");
+    assert_eq!((code, output.as_str()), (Some(4), "error: group other does not exist\nhint: run `dohle group list`\n"));
 
     let reset = "group reset billing --topic orders:0 --shift-by -2";
     for command in [reset, "group delete billing"] {
