@@ -12,7 +12,7 @@ from pathlib import Path
 
 import report, sustained
 from harness import KAFKA, Client, Cluster, alternate, batch, cpu_seconds, create_certificate, encode, frame, prefault
-from harness import exit_on_signals, wait_until
+from harness import compiler_seconds, exit_on_signals, wait_until
 
 HERE = Path(__file__).resolve().parent
 REPOSITORY, TOOLS = HERE.parent.parent, KAFKA.with_name("kafka-tools.sh")
@@ -22,6 +22,7 @@ DRIVER_JVM = "-Xms2g -Xmx2g -Xmn1600m -XX:+UseParallelGC -XX:+AlwaysPreTouch"
 SETTINGS = ["log.segment.delete.delay.ms=100", "group.initial.rebalance.delay.ms=0", "auto.create.topics.enable=false"]
 FSYNC_DELAYS_MS = {"fsync": 0, "fsync+2ms": 2, "fsync+10ms": 10}
 SLOW_ROUNDS = 3  # the most rounds of a slow case or of an fsync variant
+MAX_COMPILING_PERCENT = 10  # a warm-up ends once the JVMs' compilers use less of Kafka's CPU time
 TOPIC_PREFIX = "dohle-bench-"  # also used by `dohle bench`
 COLD_BYTES_PER_SECOND, COLD_BATCH_RECORDS = 200e6, 8000
 clusters = {}
@@ -357,6 +358,9 @@ def run_round(case, variant, result):
     settle()
     idle = server_pids(except_variant=variant)
     start, before = time.monotonic(), cpu_seconds(idle)
+    # The failover case replaces its JVMs, and cases without a shared cluster start their own.
+    jvms = clusters[variant].pids if variant == "kafka" and case.nodes and case.measure != failover else []
+    jvm_before, compiler_before = cpu_seconds(jvms), compiler_seconds(jvms)
     try:
         if variant == "floor":
             values = floor(case.nodes, case.floor_bytes)
@@ -370,6 +374,8 @@ def run_round(case, variant, result):
         result["repeated"] = f"{variant}: {error}"
         return run_round(case, variant, result)
     seconds = time.monotonic() - start
+    if jvms:
+        values["compiling"] = 100 * (compiler_seconds(jvms) - compiler_before) / (cpu_seconds(jvms) - jvm_before)
     numbers = " ".join(f"{key}={report.number(values[key])}" for key in values if key not in ("details", "notes"))
     print(f"  {variant:11} {seconds:5.1f} s  {numbers}", *values.get("notes", []), sep="\n    ", flush=True)
     return values | {"idle_cores": (cpu_seconds(idle) - before) / seconds}
@@ -390,19 +396,28 @@ def run_long_case(case, result):
         result["rounds"].setdefault(variant, []).append(values)
 
 
+def warm_up(case, variant, result):
+    """Runs the case until Kafka's code is compiled. No fixed time would suit both fast and slow machines."""
+    rounds, start = result["warm_up"], time.monotonic()
+    while True:
+        elapsed = time.monotonic() - start
+        is_compiling = any(entry.get("compiling", 0) > MAX_COMPILING_PERCENT for entry in rounds[-2:])
+        if elapsed >= (args.max_warm_up if is_compiling else args.warm_up):
+            return
+        rounds.append(run_round(case, variant, result))
+
+
 def run_case(case, result):
     variants = servers()
     variants += ["floor"] * bool(case.floor_bytes) + [*FSYNC_DELAYS_MS] * (case.with_fsync and args.fsync)
     stop_clusters(keep=lambda variant, cluster: variant == "kafka" and len(cluster.ports) == case.nodes)
-    is_new_jvm = args.kafka and case.nodes and "kafka" not in clusters
     for variant in variants:
         if case.nodes and variant != "floor" and variant not in clusters:
             clusters[variant] = start_cluster(variant, case.nodes)
 
-    print("  warm-up", flush=True)
-    end = time.monotonic() + args.warm_up * (case.measure != failover) * (4 * case.nodes if is_new_jvm else 1)
-    while time.monotonic() < end:
-        result["warm_up"].append(run_round(case, variants[0], result))
+    if case.measure != failover:
+        print("  warm-up", flush=True)
+        warm_up(case, variants[0], result)
     if case.measure == end_to_end:
         choose_rate(clusters[variants[0]])
         result["title"] = f"3 replicas, end to end at {args.rate:,} records/s"
@@ -442,7 +457,7 @@ def describe_conditions():
         "Kafka": f"{kafka} on {java}, with `{KAFKA_JVM}`" if args.kafka else "Not measured",
         "Settings of both": ", ".join(f"`{setting}`" for setting in SETTINGS),
         "Options": f"`--rounds {args.rounds} --seconds {args.seconds} --warm-up {args.warm_up} "
-        f"--prefault {args.prefault}`",
+        f"--max-warm-up {args.max_warm_up} --prefault {args.prefault}`",
     }
 
 
@@ -481,7 +496,8 @@ def parse_arguments():
     add("--no-fsync", dest="fsync", action="store_false", help="do not measure dohle.durability=fsync")
     add("--rounds", type=int, default=5, help=f"rounds of each case (default: 5; slow cases stop at {SLOW_ROUNDS})")
     add("--seconds", type=int, default=2, help="scales the length of each measurement (default: 2)")
-    add("--warm-up", type=int, default=10, help="seconds of warm-up for each case, more for a new JVM (default: 10)")
+    add("--warm-up", type=int, default=10, help="seconds of warm-up for each case (default: 10)")
+    add("--max-warm-up", type=int, default=240, help="the most seconds, while Kafka is compiling (default: 240)")
     gib = min(16, int(meminfo_gib("MemAvailable") * 0.7))
     add("--prefault", type=int, default=gib, help=f"GiB of memory to touch first, or 0 for none (default: {gib})")
     add("--rate", type=int, help="records/s in end-to-end (default: half of the maximum of Kafka, if it runs)")

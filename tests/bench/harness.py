@@ -250,6 +250,19 @@ def cpu_seconds(pids):
     return sum(time.clock_gettime(~pid << 3 | 2) for pid in pids)
 
 
+def compiler_seconds(pids):
+    """Returns the CPU time of the JVMs' just-in-time compilers. It lacks that of compiler threads that have ended."""
+    ticks = 0
+    for path in (path for pid in pids for path in Path(f"/proc/{pid}/task").glob("*/stat")):
+        try:
+            name, _, fields = path.read_text().rpartition(")")
+        except OSError:
+            continue  # the thread has ended
+        if "CompilerThre" in name:
+            ticks += sum(map(int, fields.split()[11:13]))
+    return ticks / os.sysconf("SC_CLK_TCK")
+
+
 def resident_mib(pid):
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * mmap.PAGESIZE / 2**20
 

@@ -63,7 +63,9 @@ METHOD = """\
 
 - **Rounds.** The systems take turns, and every second round reverses their order. Each measurement has a new topic,
   with six partitions unless the case names a number. Producers use `acks=all`, and three replicas have
-  `min.insync.replicas=2`. Kafka first runs each case as a warm-up, which is longer after its JVMs have started.
+  `min.insync.replicas=2`.
+- **Warm-up.** Kafka first repeats each case, apart from the kill of a node, until its just-in-time compilers use less
+  than a tenth of its CPU time, or until `--max-warm-up` seconds have passed. {compiling}
 - **CPU** is the time of all nodes of the measured system, per GB that the clients sent or received. It excludes the
   clients and the kernel's write-back threads. The other systems keep running without load, because a restart would
   discard Kafka's compiled code. {idle}
@@ -235,6 +237,14 @@ def describe_notes(results):
                     yield textwrap.fill(f"**{result['title']}.** In round {index + 1}, {variant.title()} {note}", 120)
 
 
+def describe_compiling(results):
+    """Returns a sentence on how much of Kafka's CPU time its compilers still used in the measured rounds."""
+    shares = [statistics.median(shares) for result in results if (shares := values(result, "kafka", "compiling"))]
+    if not shares:
+        return ""
+    return f"In the measured rounds,\n  they used {min(shares):.0f} to {max(shares):.0f} %, depending on the case."
+
+
 def write(results, directory):
     """Writes benchmark.md and its images into `directory`. `results` maps the name of each case to its result."""
     (directory / "images").mkdir(parents=True, exist_ok=True)
@@ -243,10 +253,11 @@ def write(results, directory):
     short = [result for result in complete if not result.get("is_long")]
     idle = [cores * 100 for result in short for cores in values(result, "dohle", "idle_cores")] or [0]
     idle = f"While Dohle was measured, they used {statistics.median(idle):.0f} % of a core (median)."
+    compiling = describe_compiling(short)
     sections = [INTRODUCTION, "## Results", *write_charts(complete, directory), main_table(complete)]
     sections += describe_notes(complete)
     sections += describe_failures(results)
     sections += [FSYNC_INTRODUCTION, fsync_table(with_fsync)] if with_fsync else []
-    sections += ["## Conditions", conditions_table(results), METHOD.format(idle=idle)]
+    sections += ["## Conditions", conditions_table(results), METHOD.format(idle=idle, compiling=compiling)]
     sections += [LONG_METHOD] if len(short) < len(complete) else []
     (directory / "benchmark.md").write_text("\n\n".join(sections) + "\n")
