@@ -17,6 +17,7 @@ from harness import compiler_seconds, exit_on_signals, wait_until
 HERE = Path(__file__).resolve().parent
 REPOSITORY, TOOLS = HERE.parent.parent, KAFKA.with_name("kafka-tools.sh")
 KAFKA_JVM = "-Xms1g -Xmx1g -XX:+UseG1GC -XX:MaxGCPauseMillis=20 -XX:InitiatingHeapOccupancyPercent=35"
+KAFKA_JVM += " -XX:-UseDynamicNumberOfCompilerThreads"  # the CPU time of a thread that has ended cannot be read
 DRIVER_JVM = "-Xms2g -Xmx2g -Xmn1600m -XX:+UseParallelGC -XX:+AlwaysPreTouch"
 # With a deletion delay of 0, an idle Kafka broker would look for deleted logs every millisecond.
 SETTINGS = ["log.segment.delete.delay.ms=100", "group.initial.rebalance.delay.ms=0", "auto.create.topics.enable=false"]
@@ -402,7 +403,7 @@ def warm_up(case, variant, result):
     while True:
         elapsed = time.monotonic() - start
         is_compiling = any(entry.get("compiling", 0) > MAX_COMPILING_PERCENT for entry in rounds[-2:])
-        if elapsed >= (args.max_warm_up if is_compiling else args.warm_up):
+        if elapsed >= args.warm_up and (elapsed >= args.max_warm_up or not is_compiling):
             return
         rounds.append(run_round(case, variant, result))
 

@@ -64,8 +64,9 @@ METHOD = """\
 - **Rounds.** The systems take turns, and every second round reverses their order. Each measurement has a new topic,
   with six partitions unless the case names a number. Producers use `acks=all`, and three replicas have
   `min.insync.replicas=2`.
-- **Warm-up.** Kafka first repeats each case, apart from the kill of a node, until its just-in-time compilers use less
-  than a tenth of its CPU time, or until `--max-warm-up` seconds have passed. {compiling}
+- **Warm-up.** Kafka first repeats each case, apart from the kill of a node, for `--warm-up` seconds. If the case reuses
+  its JVMs, that goes on until their just-in-time compilers use less than a tenth of the CPU time, or until
+  `--max-warm-up` seconds have passed. {compiling}
 - **CPU** is the time of all nodes of the measured system, per GB that the clients sent or received. It excludes the
   clients and the kernel's write-back threads. The other systems keep running without load, because a restart would
   discard Kafka's compiled code. {idle}
@@ -242,7 +243,7 @@ def describe_compiling(results):
     shares = [statistics.median(shares) for result in results if (shares := values(result, "kafka", "compiling"))]
     if not shares:
         return ""
-    return f"In the measured rounds,\n  they used {min(shares):.0f} to {max(shares):.0f} %, depending on the case."
+    return f"In the measured rounds, they used {min(shares):.0f} to {max(shares):.0f} %, depending on the case."
 
 
 def write(results, directory):
