@@ -140,6 +140,14 @@ impl EpochCache {
         }
     }
 
+    /// Replaces all entries up to the last epoch of `earlier`, which must not begin after any of the later entries.
+    pub(super) fn replace_first(&mut self, earlier: Self) {
+        for entry in std::mem::replace(&mut self.entries, earlier.entries) {
+            self.begin(entry.epoch, entry.start);
+        }
+        self.dirty = true;
+    }
+
     pub(super) fn clear(&mut self) {
         self.dirty |= !self.entries.is_empty();
         self.entries.clear();
@@ -227,6 +235,10 @@ pub(super) struct EpochRebuilder {
 impl EpochRebuilder {
     pub(super) fn new(stored: Vec<EpochStart>) -> Self {
         Self { pending: stored.clone().into(), stored, rebuilt: EpochCache::default(), end: Offset(0) }
+    }
+
+    pub(super) fn first_stored(&self) -> Option<LeaderEpoch> {
+        self.stored.first().map(|first| first.epoch)
     }
 
     /// Notes that recovery scans batches from `offset`. Checkpoint entries up to that offset are accepted unverified.

@@ -36,8 +36,8 @@ pub(crate) struct ExportEpochs {
     from: Offset,
     /// The log's epochs that begin after the batches so far.
     later: VecDeque<EpochStart>,
-    /// Whether the batches have reached the log's first epoch. A crash or a lost checkpoint can lower the log start
-    /// below that epoch, and only the batches then know the earlier ones.
+    /// Whether the batches have reached the log's first epoch. That epoch begins above the log start if damage kept
+    /// recovery from restoring the earlier ones, and only the batches then know them.
     has_reached_first: bool,
     found: Vec<EpochStart>,
 }

@@ -19,6 +19,7 @@
 //!
 //! The caller rebuilds its producer state through a [`ProducerVisitor`].
 
+mod first_epochs;
 pub(crate) mod last_copy;
 mod replay;
 pub(crate) mod snapshot;
@@ -691,6 +692,7 @@ impl<'a> Recovery<'a> {
 
         // The epochs must describe exactly the batches that survived, because truncations and elections compare logs by
         // them.
+        let first_stored = self.epochs.first_stored();
         log.epochs = self.epochs.finish(end);
         if log.epochs.is_dirty() && self.params.shutdown.may_have_lost_writes() {
             // An outdated epoch checkpoint shows that the crash undid changes to the directory. That can bring back a
@@ -699,6 +701,7 @@ impl<'a> Recovery<'a> {
             log.remove_snapshots(|offset| offset > trusted_end)?;
         }
 
+        log.restore_first_epochs(first_stored)?;
         log.epochs.truncate_start(log.log_start);
         ignore_retriable(log.write_epochs())?;
         if self.params.shutdown != LastShutdown::CleanStop {

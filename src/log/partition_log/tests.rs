@@ -1,5 +1,6 @@
 //! Tests of appends, reads, truncation and recovery on a single log.
 
+mod first_epochs;
 mod wide_gaps;
 mod work_limits;
 

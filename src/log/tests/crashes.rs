@@ -214,6 +214,7 @@ impl Workload {
         }
         let safe = self.log.prepare_truncation(offset)?;
         self.checkpoint.recovery_point = self.checkpoint.recovery_point.min(safe);
+        self.checkpoint.log_start = self.log.log_start();
         self.end = safe; // a crash during the truncation may leave the log ending here
         self.log.truncate_to(offset)?;
         self.log.flush_all()?;
@@ -246,6 +247,9 @@ impl Workload {
         let start = self.log.log_start();
         let to = start.plus(self.rng.below((self.end.0 - start.0) as usize + 1) as i64);
         self.log.advance_log_start(to)?;
+        if self.rng.one_in(2) {
+            return Ok(()); // the log is used again before the checkpoint is written
+        }
         self.checkpoint.log_start = to;
         self.log.delete_segments(to)?.run()
     }
@@ -253,6 +257,7 @@ impl Workload {
     fn restart(&mut self) -> Result<(), LogError> {
         self.log.close()?.run()?;
         self.checkpoint.recovery_point = self.end;
+        self.checkpoint.log_start = self.log.log_start();
         self.open(LastShutdown::CleanStop).map(drop)
     }
 
@@ -293,6 +298,7 @@ impl Workload {
                 let batch = Batch::split_from(&mut bytes).expect("incomplete batch");
                 batch.verify().expect("corrupt batch");
                 let (last, producer) = (batch.header().last_offset(), batch.header().producer_id);
+                assert_eq!(self.log.epoch_at(last), Some(batch.header().leader_epoch), "the epoch of offset {last}");
                 while let Some(txn) = aborted.pop_if(|txn| txn.first <= last) {
                     skipped.insert(txn.producer);
                 }

@@ -60,7 +60,7 @@ impl<'a> EpochHistory<'a> {
 
     /// Returns the offset and the epoch of the record closest to `offset`, among those whose epoch is known.
     fn find_nearest_record(self, offset: Offset) -> Option<(Offset, LeaderEpoch)> {
-        // A crash can bring back an older local start, but not the epochs that were dropped when the start moved.
+        // The first epoch begins above the start after a gap, or if damage kept recovery from restoring earlier ones.
         let first = self.epochs.first()?.start.max(self.start);
         if first >= self.end {
             return None;

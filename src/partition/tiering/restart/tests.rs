@@ -303,9 +303,9 @@ fn a_crash_before_the_local_start_is_checkpointed_does_not_look_like_a_divergenc
     replica.partition.lock().log.store_epochs();
     replica.partition.flush(|_| {}).unwrap();
 
-    // Recovery does not scan the flushed segment, so the first epoch stays above the old start.
     replica.recover_from(LastShutdown::Crash, Offset(5));
-    assert_eq!((replica.partition.log_ends().log_start, replica.partition.epoch_at(Offset(3))), (Offset(0), None));
+    assert_eq!(replica.partition.log_ends().log_start, Offset(0));
+    assert_eq!(replica.partition.epoch_at(Offset(3)), Some(REMOTE_EPOCH));
     replica.lead();
     assert!(replica.restart().unwrap().is_empty(), "the record that is not in the store must be kept");
     assert_eq!(replica.partition.end_with_epoch(), LogEnd { epoch: EPOCH, offset: Offset(5) });
