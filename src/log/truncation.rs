@@ -103,7 +103,8 @@ impl Log {
     /// Reads from the disk, so run it on a worker.
     ///
     /// First call `prepare_truncation` and durably checkpoint a recovery point no higher than its result, with no flush
-    /// in between. Otherwise, recovery after a machine crash would report the truncated data as lost.
+    /// in between. Otherwise, recovery after a machine crash would report the truncated data as lost. Checkpoint the
+    /// log start too, because the producer state may have to be rebuilt from there.
     pub(crate) fn truncate_to(&mut self, offset: Offset) -> Result<(), LogError> {
         self.check_usable()?;
         if offset < self.log_start {

@@ -628,6 +628,12 @@ impl LogDirs {
             self.expect_missed_sync(partition);
         }
         self.change_offsets(partition, |offsets| {
+            // The truncation may rebuild the producer state from the log start. If a crash brought earlier records
+            // back, the aborts that follow would not cover them.
+            let current = SavedOffsets::of(partition);
+            if current.log_start > offsets.log_start {
+                *offsets = current;
+            }
             offsets.high_watermark = offsets.high_watermark.min(to);
             offsets.recovery_point = offsets.recovery_point.min(to);
             offsets.cleaned_to = offsets.cleaned_to.min(to);

@@ -159,6 +159,17 @@ fn a_truncation_that_a_killed_process_did_not_sync_is_synced_by_recovery() {
     assert_eq!(durable_bytes, kept_bytes, "a power loss could bring the removed epoch back");
 }
 
+/// A truncation can rebuild the producer state from the log start, without the transactions that began before it.
+#[test]
+fn records_that_were_deleted_before_a_truncation_do_not_return_after_a_crash() {
+    let (machine, node) = start_with_records();
+    let partition = node.replica(TOPIC);
+    node.checkpoint();
+    drop(partition.delete_before(Some(Offset(4))).unwrap());
+    node.log_dirs.lower_recovery_point(&partition, Offset(7)).unwrap();
+    assert_eq!(start(&machine).replica(TOPIC).log_ends().log_start, Offset(4));
+}
+
 #[test]
 fn a_disk_failure_is_remembered_even_if_the_record_of_the_run_cannot_be_replaced() {
     let (machine, node) = start_with_records();
