@@ -45,6 +45,27 @@ impl CurrentBroker {
     fn open_connection(&self) -> Option<BrokerConnection> {
         self.connection.clone().filter(BrokerConnection::is_open)
     }
+
+    fn switch(&mut self) {
+        *self = Self { connection: None, failovers: self.failovers + 1 };
+    }
+}
+
+/// Switches to the next broker if an attempt to connect ends without a connection. That includes an attempt that its
+/// caller drops, or callers with a shorter timeout than the connect timeout would wait for one silent broker forever.
+struct ConnectAttempt<'a> {
+    cluster: &'a KafkaCluster,
+    /// The number of switches when the attempt began. Concurrent attempts to reach one broker cause only one more.
+    failovers: usize,
+}
+
+impl Drop for ConnectAttempt<'_> {
+    fn drop(&mut self) {
+        let mut state = self.cluster.lock_current();
+        if state.failovers == self.failovers && state.open_connection().is_none() {
+            state.switch();
+        }
+    }
 }
 
 impl KafkaCluster {
@@ -137,16 +158,16 @@ impl KafkaCluster {
         let timeout = timeout.max(self.0.min_timeout);
         let mut last_error = ClientError::NoAddress;
         for _ in 0..self.addresses().len() {
-            let failure = match self.current_connection().await {
+            last_error = match self.current_connection().await {
                 Ok(connection) => match connection.call(request, timeout).await {
                     Ok(response) => return Ok(response),
-                    Err(error) => (Some(connection), error),
+                    Err(error) => {
+                        self.fail_over(&connection);
+                        error
+                    }
                 },
-                Err(error) => (None, error),
+                Err(error) => error,
             };
-            let (connection, error) = failure;
-            self.fail_over(connection);
-            last_error = error;
         }
         Err(last_error)
     }
@@ -166,10 +187,12 @@ impl KafkaCluster {
         };
         let addresses = self.addresses();
         let address = addresses.get(failovers % addresses.len().max(1)).ok_or(ClientError::NoAddress)?;
+        let _attempt = ConnectAttempt { cluster: self, failovers };
         let opened = self.connect(address).await?;
         let mut state = self.lock_current();
         let connection = state.open_connection().unwrap_or(opened);
         state.connection = Some(connection.clone());
+        drop(state);
         Ok(connection)
     }
 
@@ -179,20 +202,14 @@ impl KafkaCluster {
 
     /// Makes later calls go to the next broker, because the current one may have stale metadata.
     pub(crate) fn switch_broker(&self) {
-        let mut state = self.lock_current();
-        *state = CurrentBroker { connection: None, failovers: state.failovers + 1 };
+        self.lock_current().switch();
     }
 
     /// Switches to the next broker, unless a concurrent call has already done so.
-    fn fail_over(&self, failed: Option<BrokerConnection>) {
+    fn fail_over(&self, failed: &BrokerConnection) {
         let mut state = self.lock_current();
-        let is_current = match (&state.connection, &failed) {
-            (Some(current), Some(failed)) => current.ptr_eq(failed),
-            (None, _) => true,
-            (Some(current), None) => !current.is_open(),
-        };
-        if is_current {
-            *state = CurrentBroker { connection: None, failovers: state.failovers + 1 };
+        if state.connection.as_ref().is_some_and(|current| current.ptr_eq(failed)) {
+            state.switch();
         }
     }
 

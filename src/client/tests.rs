@@ -281,3 +281,17 @@ async fn only_all_brokers_together_can_lower_a_cached_epoch() {
     assert!(cluster.reload(&topics).await.is_err());
     assert_eq!(cached_epoch(), 5);
 }
+
+#[tokio::test(start_paused = true)]
+async fn callers_with_a_short_timeout_get_past_an_unreachable_broker() {
+    let brokers = MockBrokers::new();
+    let cluster = cluster(&brokers);
+    let topics = [TOPIC];
+    let refresh = || timeout(Duration::from_millis(200), cluster.refresh(&topics));
+    brokers.cut_off(1);
+
+    // If each of these calls switched to the next broker, the client would be back at the first.
+    let (first, second) = tokio::join!(refresh(), refresh());
+    assert!(first.is_err() && second.is_err());
+    refresh().await.expect("the next call should go to the other broker").unwrap();
+}

@@ -71,6 +71,7 @@ struct MockState {
     leader: i32,
     epoch: i32,
     stopped: BTreeSet<i32>,
+    unreachable: BTreeSet<i32>,
     log: Vec<Batch>,
     /// The number of partitions that the topic appears to have. All of them show the same log.
     partition_count: i32,
@@ -89,6 +90,7 @@ impl MockBrokers {
             leader: 1,
             epoch: 0,
             stopped: BTreeSet::new(),
+            unreachable: BTreeSet::new(),
             log: Vec::new(),
             partition_count: 1,
             producer: None,
@@ -154,6 +156,11 @@ impl MockBrokers {
         self.change(|state| {
             state.stopped.insert(broker);
         });
+    }
+
+    /// Makes all attempts to connect to a broker wait forever.
+    pub(super) fn cut_off(&self, broker: i32) {
+        self.state().unreachable.insert(broker);
     }
 
     /// Returns the record values in the log, in order.
@@ -436,6 +443,7 @@ impl Network for MockBrokers {
     fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
         let broker: i32 = to.trim_start_matches('b').trim_end_matches(":9092").parse().unwrap();
         Box::pin(async move {
+            self.wait_forever_until(|| !self.state().unreachable.contains(&broker)).await;
             if self.state().stopped.contains(&broker) {
                 return Err(io::ErrorKind::ConnectionRefused.into());
             }
