@@ -51,7 +51,7 @@ pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> 
 /// Adopted logs contain another cluster's producer ids. If this cluster reused them, a new batch could be mistaken for
 /// a duplicate and dropped. Rule M7 takes the ids that are already allocated here for this cluster's own, so the low
 /// bits are random too.
-pub(crate) fn first_producer_id(bootstrap: BootstrapId) -> ProducerId {
+pub fn first_producer_id(bootstrap: BootstrapId) -> ProducerId {
     let random = u128::from_be_bytes(bootstrap.0.0);
     let high = 1 + (random & 0xf_ffff) as i64 % 0xf_fffe;
     let low = i64::from((random >> 20) as u32);

@@ -72,8 +72,7 @@ pub mod codec;
 mod tests;
 
 pub use acls::{CreateAcls, DeleteAcls};
-pub use bootstrap::CreateCluster;
-pub(crate) use bootstrap::first_producer_id;
+pub use bootstrap::{CreateCluster, first_producer_id};
 pub use configs::{AlterConfigs, AlteredConfig, ConfigAlteration, ConfigOperation, ConfigTarget};
 pub use deleted_topics::RestoreCondition;
 pub(crate) use deleted_topics::{grace_period_end, list_expired_topics, restored};

@@ -483,6 +483,7 @@ impl Driver {
             faults.review_lasting_fault(sim, &self.cluster, &mut self.monitor);
             faults.readmit_nodes(sim, &self.cluster, &self.monitor);
             faults.remove_leftover_throttle(sim, &self.cluster, &self.monitor);
+            faults.end_leftover_drains(sim, &self.cluster, &self.monitor);
         }
         let elapsed = now - self.cluster.phase_start();
         let read_timeout = if self.tiering.is_some() { TIERED_FINAL_READ_TIMEOUT } else { FINAL_READ_TIMEOUT };

@@ -91,6 +91,8 @@ pub struct Monitor {
     wiped_controllers: BTreeSet<RaftId>,
     leaders: BTreeMap<(PartitionIndex, LeaderEpoch), usize>,
     replicas: BTreeMap<(usize, PartitionIndex), ReplicaState>,
+    /// The log ends, in the current step, of the replicas whose brokers have not yet published metadata with the topic.
+    unpublished_ends: BTreeMap<(usize, PartitionIndex), Offset>,
     /// The replica removals that the affected broker has not applied yet, as (host, partition, metadata index).
     removals: BTreeSet<(usize, PartitionIndex, MetadataIndex)>,
     /// A lower bound on the leader's log end offset at the start of each leader epoch.
@@ -108,6 +110,8 @@ pub struct Monitor {
     emptied: BTreeSet<(usize, TopicId, PartitionIndex)>,
     /// Every topic that the metadata has had.
     topics: BTreeSet<TopicId>,
+    /// Every topic that has had the name of the one that is deleted and restored. It may have another name now.
+    restored_topics: BTreeSet<TopicId>,
     /// For each host, the last time at which it may have been missing records without the cluster knowing, for example
     /// between a machine crash and the broker's next registration.
     undetected_at: BTreeMap<usize, Duration>,
@@ -182,10 +186,7 @@ impl Monitor {
     /// Returns the partitions of the topic that is deleted and restored, even while it is deleted.
     pub fn restored(&self) -> impl Iterator<Item = &PartitionInfo> {
         let topics = self.newest.topics().iter().chain(self.newest.restorable().iter().map(|it| &*it.topic));
-        let partitions = topics.filter(|it| it.name.starts_with(restored_topic::NAME)).flat_map(Topic::partitions);
-
-        // The topics that it replaces have one replica and no records.
-        partitions.map(|(_, it)| it).filter(|it| it.replicas.len() > 1)
+        topics.filter(|it| self.restored_topics.contains(&it.id)).flat_map(Topic::partitions).map(|(_, it)| it)
     }
 
     /// Returns the partition that allows unclean elections.
@@ -274,6 +275,7 @@ impl Monitor {
     /// Inspects every running node and returns the violations.
     pub fn check(&mut self, hosts: &[NodeHost], now: Duration) -> Vec<String> {
         self.now = now;
+        self.unpublished_ends.clear();
         let undetected = (0..NAMES.len()).filter(|host| self.has_undetected_loss(*host));
         let undetected: Vec<_> = undetected.map(|host| (host, now)).collect();
         self.undetected_at.extend(undetected);
@@ -306,6 +308,14 @@ impl Monitor {
         self.check_committing(&nodes);
         self.check_isr(&nodes);
         std::mem::take(&mut self.violations)
+    }
+
+    /// Notes a replica that already copies records, while its broker is still opening the other logs of that change.
+    fn on_unpublished_replica(&mut self, host: usize, node: &NodeHandle, index: PartitionIndex) {
+        let Some(topic) = self.newest.topics().named(TOPIC) else { return };
+        if let Ok(partition) = node.broker.partition(topic.id, index) {
+            self.unpublished_ends.insert((host, index), partition.log_ends().end);
+        }
     }
 
     /// Records the appends that a process made after it was last inspected, if it has exited since.
@@ -376,6 +386,7 @@ impl Monitor {
             self.report_violation(message);
         }
         self.topics.extend(image.topics().iter().map(|topic| topic.id));
+        self.restored_topics.extend(image.topics().named(restored_topic::NAME).map(|topic| topic.id));
         self.note_rejoins(image);
         let elected = |image: &Image| {
             let state = unclean(image)?.state;
@@ -462,7 +473,7 @@ impl Monitor {
 
     fn on_replica(&mut self, host: usize, node: &NodeHandle, index: PartitionIndex, may_fail: bool) {
         let image = node.broker.image();
-        let Some(topic) = image.topics().named(TOPIC) else { return };
+        let Some(topic) = image.topics().named(TOPIC) else { return self.on_unpublished_replica(host, node, index) };
         // A broker that catches up may remove a replica and create it again within one step.
         let applied = (host, index, MetadataIndex(0))..=(host, index, image.applied());
         if self.removals.extract_if(applied, |_| true).count() > 0 {
@@ -681,7 +692,9 @@ impl Monitor {
     /// A crashed machine may have had the record, so the leader is right to count it until its broker registers again.
     /// This function counts it slightly longer, because the response to the client may still be in flight.
     pub fn copies(&self, index: PartitionIndex, offset: Offset) -> usize {
-        let has_record = |host: &usize| self.replica(*host, index).is_some_and(|it| it.end > offset);
+        let unpublished_end = |host: usize| self.unpublished_ends.get(&(host, index)).copied();
+        let end = |host: usize| unpublished_end(host).or(self.replica(host, index).map(|it| it.end));
+        let has_record = |host: &usize| end(*host).is_some_and(|end| end > offset);
         let may_have_had =
             |host: &usize| self.undetected_at.get(host).is_some_and(|time| *time + MAX_RESPONSE_DELAY > self.now);
         (0..NAMES.len()).filter(|host| has_record(host) || may_have_had(host)).count()

@@ -42,7 +42,7 @@ use super::{Cluster, Phase};
 use crate::world::rng::SharedRng;
 
 pub const NAME: &str = "restored";
-/// The name that the topic has between two restores. It starts with `NAME`, so that the monitor protects it.
+/// The name that the topic has between two restores.
 const ALIAS: &str = "restored-as";
 const CREATE_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);

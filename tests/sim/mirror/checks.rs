@@ -6,7 +6,8 @@
 //!   start of a log follows only after that (I30).
 //! - After a forced promotion, every input has a result. After a planned one, it has exactly one, and no acknowledged
 //!   record is missing (I31).
-//! - Clients cannot write before the promotion, and no copied transaction stays open after it (I32).
+//! - Clients cannot write before the promotion, and no copied transaction stays open after it (I32). The only exception
+//!   follows a recovery of the metadata (`doubtful.rs`).
 //! - No partition stops unless its source has misbehaved (I33).
 //! - A promoted partition copies nothing more (I34). After a reversal, the old primary copies all that follows (I35).
 //!
@@ -23,6 +24,7 @@ use dohle::metadata::mirrors::MirrorPhase;
 use dohle::record::{Batch, BatchHeader, EndTxnMarker, Record, TxnOutcome};
 
 use super::clients::{Positions, Stage};
+use super::doubtful::is_doubtful;
 use super::observed_log::ObservedLog;
 use super::{FRAGILE, Handover, INPUT, Mirroring, OUTPUT, STATE, partitions};
 
@@ -176,9 +178,10 @@ pub fn promoted_partitions(image: &Image) -> Vec<PromotedPartition> {
 
 /// Checks that the promotion has ended the copied transactions. A later timeout must not be needed for that.
 pub fn check_nothing_open(mirroring: &Mirroring, promoted: &[PromotedPartition]) -> Result<(), String> {
-    for PromotedPartition { topic, index, .. } in promoted {
+    for partition @ PromotedPartition { topic, index, .. } in promoted {
         let producers = mirroring.mirror.leader(topic, *index).map(|leader| leader.active_producers());
-        if let Some(open) = producers.iter().flatten().find(|producer| producer.current_txn_first_offset.0 >= 0) {
+        let mut open = producers.iter().flatten().filter(|producer| producer.current_txn_first_offset.0 >= 0);
+        if let Some(open) = open.find(|producer| !is_doubtful(mirroring, partition, producer)) {
             return Err(format!("{topic}-{index} is promoted, but has an open transaction: {open:?}"));
         }
     }

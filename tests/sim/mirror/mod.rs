@@ -15,6 +15,7 @@ mod acls;
 mod checks;
 mod clients;
 mod deleted_copy;
+mod doubtful;
 mod faults;
 mod incidents;
 mod observed_log;

@@ -24,8 +24,8 @@ use super::clients::{self, Clients, STAGES};
 use super::site::TOPIC_PREFIX;
 use super::{
     Handover, INITIAL_TOPICS, INPUT, LATE, MIDDLE, Mirroring, OUTPUT, PARTITIONS, RETRY_BACKOFF, STATE, Site,
-    TIERED_TOPICS, acls, has_initial_topics, is_tiered, partitions, poll_until, reversal, run_with_background, schemas,
-    single_topic,
+    TIERED_TOPICS, acls, doubtful, has_initial_topics, is_tiered, partitions, poll_until, reversal,
+    run_with_background, schemas, single_topic,
 };
 use crate::hosts::node_at;
 use crate::world::rng::SharedRng;
@@ -62,11 +62,11 @@ pub async fn operate(mirroring: Rc<Mirroring>, rng: SharedRng) {
         Box::pin(acls::create_initial(mirroring)).await;
     }
 
-    let mut readers = Vec::new();
+    let mut background = vec![doubtful::abort_all(mirroring).boxed_local()];
     for topic in [MIDDLE, OUTPUT] {
-        readers.extend(partitions().map(|index| clients::read(mirroring, topic, index).boxed_local()));
+        background.extend(partitions().map(|index| clients::read(mirroring, topic, index).boxed_local()));
     }
-    run_with_background(readers, migrate(mirroring, &rng).boxed_local()).await;
+    run_with_background(background, migrate(mirroring, &rng).boxed_local()).await;
     mirroring.awaited.take();
 }
 

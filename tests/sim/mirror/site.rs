@@ -1,6 +1,6 @@
 //! One of the two clusters, as the operator, the clients and the checks reach it.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -39,6 +39,8 @@ pub struct Site {
     /// The environment of the clients.
     pub world: World,
     trace: Trace,
+    /// The number of commands that no controller has decided in time.
+    undecided_commands: Cell<usize>,
     newest: RefCell<Arc<Image>>,
     logs: RefCell<BTreeMap<(TopicId, PartitionIndex), Rc<ObservedLog>>>,
 }
@@ -72,6 +74,7 @@ impl Site {
             find_nodes,
             world: Machine::new("client", &rng.fork(), trace).boot_process(),
             trace: trace.with_source(name),
+            undecided_commands: Cell::new(0),
             newest: RefCell::default(),
             logs: RefCell::default(),
         }
@@ -86,6 +89,11 @@ impl Site {
     /// Returns the running brokers. Do not keep them across an await, because their processes may be killed.
     fn brokers(&self) -> Vec<Broker> {
         (self.find_nodes)().into_iter().map(|(_, broker)| broker).collect()
+    }
+
+    /// Returns the newest identity that a running node has.
+    pub fn identity(&self) -> Option<ClusterIdentity> {
+        (self.find_nodes)().into_iter().map(|(identity, _)| identity).max_by_key(|identity| identity.recovery)
     }
 
     /// Returns the newest metadata that any broker has been seen with.
@@ -176,12 +184,17 @@ impl Site {
 
     /// Submits a command once, and returns whether the controller is known to have accepted or rejected it.
     pub async fn submit(&self, command: &Command) -> bool {
-        let identities = (self.find_nodes)().into_iter().map(|(identity, _)| identity);
-        let Some(identity) = identities.max_by_key(|identity| identity.recovery) else { return false };
-        let addresses = self.hosts.iter().map(|host| format!("{host}:9093")).collect();
+        let Some(identity) = self.identity() else { return false };
+
+        // A new link always tries the addresses in the same order, and one silent host takes all of its time.
+        let mut addresses: Vec<_> = self.hosts.iter().map(|host| format!("{host}:9093")).collect();
+        addresses.rotate_left(self.undecided_commands.get() % self.hosts.len());
         let link = ControllerLink::new(self.world.clone(), identity, addresses);
         let result = link.submit(command, &RecordOrigin::default(), SUBMIT_TIMEOUT).await;
         self.trace.event(format_args!("got {result:?} for {command:?}"));
-        matches!(result, Ok(_) | Err(SubmitError::Rejected(_)))
+
+        let is_decided = matches!(result, Ok(_) | Err(SubmitError::Rejected(_)));
+        self.undecided_commands.set(self.undecided_commands.get() + usize::from(!is_decided));
+        is_decided
     }
 }

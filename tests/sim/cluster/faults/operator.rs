@@ -21,7 +21,7 @@ use super::{Action, FaultInjector, Schedule, all_nodes_vote, on_all_hosts, submi
 use crate::cluster::monitor::{DURABLE_TOPICS, Monitor, host_of};
 use crate::cluster::node::{AdminOp, NAMES, THROTTLE_KEYS};
 use crate::cluster::recovery::Recovery;
-use crate::cluster::{CLIENTS, Cluster, MIN_INSYNC, TOPIC, restored_topic, streams_member};
+use crate::cluster::{CLIENTS, Cluster, MIN_INSYNC, Phase, TOPIC, restored_topic, streams_member};
 use crate::hosts::node_at;
 
 /// A recovery starts no later than this after the first fault, so that it has finished before the faults end.
@@ -30,7 +30,8 @@ const LATEST_RECOVERY: Duration = Duration::from_secs(14);
 const SETTLING_MS: u64 = 2_000;
 /// The time between killing a node and removing it. The node is normally fenced by then.
 const REMOVAL_DELAY: Duration = Duration::from_millis(700);
-/// How often the operator readmits the removed nodes that have started again, and looks for a leftover throttle.
+/// How often the operator readmits the removed nodes that have started again, and looks for leftover throttles and
+/// drains.
 const FOLLOW_UP_INTERVAL_MS: u128 = 2_000;
 /// How long the cluster must depend on the host with the lasting fault before that fault is repaired.
 const REPAIR_DELAY: Duration = Duration::from_secs(5);
@@ -119,6 +120,19 @@ impl FaultInjector {
         if is_set && !self.pending.iter().any(|(_, action)| *action == Action::Unthrottle) {
             self.log(sim, "removing a leftover throttle");
             submit(cluster, monitor, AdminOp::Throttle { rate: None });
+        }
+    }
+
+    /// Ends the drains that have outlasted the faults, if the cluster is a mirror. Call this after every step. The
+    /// mirror's clients may begin the first transaction, whose internal topic needs a new replica on every node.
+    pub fn end_leftover_drains(&self, sim: &Sim<'_>, cluster: &Cluster, monitor: &Monitor) {
+        let is_due = sim.elapsed().as_millis().is_multiple_of(FOLLOW_UP_INTERVAL_MS);
+        if !is_due || !cluster.workload.has_mirror || cluster.phase() == Phase::Faults {
+            return;
+        }
+        for node in monitor.newest().nodes().iter().filter(|node| node.draining && !node.awaits_readmission) {
+            self.log(sim, format_args!("ending the leftover drain of node {}", node.id));
+            submit(cluster, monitor, AdminOp::Drain { node: node.id, draining: false });
         }
     }
 

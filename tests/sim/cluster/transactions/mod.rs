@@ -37,7 +37,7 @@ use super::{Cluster, PARTITIONS, Phase, members, queues};
 use crate::world::rng::SharedRng;
 pub use commit_order::CommitOrder;
 pub use convergence::{convergence_blocker, ends};
-pub use operator::end_hanging;
+pub use operator::{HangingTransaction, end_hanging};
 pub use outcomes::{InputRange, STATE_PREFIX, TxnChecker};
 use processor::Processor;
 pub use producer::{GroupIdentity, TxnProducer, TxnVersions, VERSION_1, VERSION_2};

@@ -5,12 +5,13 @@
 
 use std::time::Duration;
 
-use dohle::base::ids::NodeId;
+use dohle::base::ids::{NodeId, PartitionIndex};
 use dohle::client::{ClientError, KafkaCluster as Client};
 use dohle::kafka_wire::Text;
 use dohle::kafka_wire::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
 };
+use dohle::replication_rules::producers::ProducerRow;
 use tokio::time::sleep;
 
 use super::commit_order::InterruptedCommit;
@@ -21,23 +22,31 @@ use crate::cluster::{Cluster, Phase};
 const INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// A producer's open transaction in one partition, which may need an operator.
+pub struct HangingTransaction {
+    pub leader: NodeId,
+    pub topic: Text,
+    pub index: PartitionIndex,
+    pub row: ProducerRow,
+}
+
 /// Tries to commit the open transactions of the interrupted producers. A leader refuses unless one hangs.
 pub async fn end_hanging(cluster: &Cluster, client: &Client) {
     while cluster.workload.may_end_transactions() && cluster.phase() <= Phase::Draining {
         sleep(INTERVAL).await;
-        let markers: Vec<_> = cluster.hosts.iter().filter_map(|host| markers_for(cluster, host)).flatten().collect();
-        for (leader, marker) in markers {
-            drop(send(client, leader, marker).await); // retried in the next round
+        let open: Vec<_> = cluster.hosts.iter().filter_map(|host| find_open(cluster, host)).flatten().collect();
+        for transaction in open {
+            drop(transaction.end(client, true).await); // retried in the next round
         }
     }
 }
 
-/// Returns a marker for each such transaction in the partitions that `host` leads.
-fn markers_for(cluster: &Cluster, host: &NodeHost) -> Option<Vec<(NodeId, WritableTxnMarker)>> {
+/// Returns those transactions in the partitions that `host` leads.
+fn find_open(cluster: &Cluster, host: &NodeHost) -> Option<Vec<HangingTransaction>> {
     let interrupted = cluster.outcomes().interrupted_commits.clone();
     let node = host.node()?;
     let image = node.broker.image();
-    let mut markers = Vec::new();
+    let mut found = Vec::new();
     for name in [super::OUTPUT, dohle::broker::CONSUMER_OFFSETS.name, crate::cluster::restored_topic::NAME] {
         let Some(topic) = image.topics().named(name) else { continue };
         for (index, assigned) in topic.partitions() {
@@ -52,25 +61,29 @@ fn markers_for(cluster: &Cluster, host: &NodeHost) -> Option<Vec<(NodeId, Writab
                 if row.current_txn_first_offset.0 < 0 || !interrupted.iter().any(needs_operator) {
                     continue;
                 }
-                let (name, partition_indexes) = (Text::from_static(name), vec![index.0]);
-                let marker = WritableTxnMarker {
-                    producer_id: row.producer_id.0,
-                    producer_epoch: row.producer_epoch.0,
-                    coordinator_epoch: row.coordinator_epoch,
-                    transaction_result: true,
-                    if_hanging: true,
-                    topics: vec![WritableTxnMarkerTopic { name, partition_indexes, ..Default::default() }],
-                    ..Default::default()
-                };
-                markers.push((leader, marker));
+                found.push(HangingTransaction { leader, topic: Text::from_static(name), index, row });
             }
         }
     }
-    Some(markers)
+    Some(found)
 }
 
-async fn send(client: &Client, leader: NodeId, marker: WritableTxnMarker) -> Result<(), ClientError> {
-    let request = WriteTxnMarkersRequest { markers: vec![marker], ..Default::default() };
-    client.refresh(&[]).await?;
-    client.dial(leader).await?.call(&request, REQUEST_TIMEOUT).await.map(drop)
+impl HangingTransaction {
+    /// Asks the leader to commit or abort the transaction. It refuses unless the transaction hangs.
+    pub async fn end(self, client: &Client, is_commit: bool) -> Result<(), ClientError> {
+        let topic =
+            WritableTxnMarkerTopic { name: self.topic, partition_indexes: vec![self.index.0], ..Default::default() };
+        let marker = WritableTxnMarker {
+            producer_id: self.row.producer_id.0,
+            producer_epoch: self.row.producer_epoch.0,
+            coordinator_epoch: self.row.coordinator_epoch,
+            transaction_result: is_commit,
+            if_hanging: true,
+            topics: vec![topic],
+            ..Default::default()
+        };
+        let request = WriteTxnMarkersRequest { markers: vec![marker], ..Default::default() };
+        client.refresh(&[]).await?;
+        client.dial(self.leader).await?.call(&request, REQUEST_TIMEOUT).await.map(drop)
+    }
 }
