@@ -5,8 +5,9 @@
 //! with another replica would then find that the two logs diverge at their very start (R2).
 //!
 //! The batches do not show where an epoch began inside a compaction gap, so the whole gap goes to the later epoch.
-//! If that is wrong, a follower whose log ends in the gap may stop and keep its log until the next election (R3). With
-//! the opposite guess, it could keep and serve records that were never committed.
+//! If that is wrong, a copy that ends in the gap seems to diverge: a follower stops until the next election (R3), a
+//! mirror stops, and a remote log makes this replica count as damaged. With the opposite guess, a follower could keep
+//! and serve records that were never committed.
 
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::epochs::{EpochCache, EpochStart};
