@@ -76,7 +76,7 @@ impl ProducerId {
 
     /// Returns whether this is a transactional producer's id from the allocations that begin at `first` and end before
     /// `next`. After a disaster recovery, `next` can be so high that it has the transactional bit itself.
-    pub fn is_transactional_among(self, first: Self, next: Self) -> bool {
+    pub(crate) fn is_transactional_among(self, first: Self, next: Self) -> bool {
         self.is_transactional() && (self.0 - first.0).rem_euclid(Self::TRANSACTIONAL_BIT) < next.0 - first.0
     }
 }

@@ -69,7 +69,7 @@ fn find_open(cluster: &Cluster, host: &NodeHost) -> Option<Vec<HangingTransactio
 }
 
 impl HangingTransaction {
-    /// Asks the leader to commit or abort the transaction. It refuses unless the transaction hangs.
+    /// Sends the leader a commit or an abort marker. The leader refuses it unless the transaction hangs.
     pub async fn end(self, client: &Client, is_commit: bool) -> Result<(), ClientError> {
         let topic =
             WritableTxnMarkerTopic { name: self.topic, partition_indexes: vec![self.index.0], ..Default::default() };
