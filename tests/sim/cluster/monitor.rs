@@ -159,6 +159,9 @@ pub struct ReplicaState {
     /// Whether this replica is outside the ISR, with a compacted log that is older than an unclean election (R3). It
     /// may then discard the whole log, but not just a part of its committed records.
     predates_unclean_election: bool,
+    /// Whether this replica is outside the ISR, with an empty log, after an unclean election. The leader may then make
+    /// it restart at a lower offset (R2), which removes no record.
+    has_start_in_doubt: bool,
 }
 
 impl Monitor {
@@ -511,6 +514,7 @@ impl Monitor {
                 && is_being_added
                 && last.is_none_or(|last| last.may_start_over && ends.end <= last.end),
             predates_unclean_election: self.is_compacted && unclean_epoch > Some(partition.end_with_epoch().epoch),
+            has_start_in_doubt: unclean_epoch.is_some() && ends.log_start == ends.end,
             incarnation: node.incarnation,
             seen_at: self.now,
             local_start: ends.log_start,
@@ -554,6 +558,8 @@ impl Monitor {
         let has_changed = self.log_dirs.insert((host, index), Arc::clone(&dir)).is_some_and(|before| before != dir);
         match self.replica(host, index).filter(|_| has_changed) {
             Some(last) if last.incarnation != node.incarnation => match end {
+                // A log that was reset has a high watermark but no records, so an older copy is the more complete one.
+                Some(_) if last.local_start == last.end => {}
                 Some(end) if end < last.high_watermark => self.report_violation(format!(
                     "{} restarted with a copy of partition {index} that ends at {end}, below its high watermark {}",
                     NAMES[host], last.high_watermark
@@ -587,7 +593,9 @@ impl Monitor {
         let drops_to_zero = |old: Offset, new: Offset| old > Offset(0) && new == Offset(0);
         let is_emptied = drops_to_zero(before.high_watermark, now.high_watermark) || drops_to_zero(before.end, now.end);
         let is_in_store = before.high_watermark <= self.remote_end(index) && self.remote_ends.contains_key(&index);
-        if is_emptied && (before.may_start_over || before.predates_unclean_election || is_in_store) {
+        let may_be_emptied = before.may_start_over || before.predates_unclean_election || is_in_store;
+        let restarts_lower = before.has_start_in_doubt && now.local_start < before.local_start;
+        if is_emptied && may_be_emptied || restarts_lower {
             self.emptied.insert((host, topic, index));
             return;
         }
