@@ -261,7 +261,10 @@ impl EpochRebuilder {
                 self.rebuilt.begin(entry.epoch, entry.start);
             }
         }
-        self.rebuilt.begin(epoch, base);
+
+        // Compaction keeps the last batch of each epoch, so a gap before a batch belongs to that batch's epoch.
+        let start = self.rebuilt.last().map_or(self.end, |last| last.start.max(self.end));
+        self.rebuilt.begin(epoch, start);
         self.end = next;
     }
 

@@ -24,7 +24,8 @@
 //! - a transaction marker while any record of the transaction remains, and then until its delete horizon.
 //!
 //! The last batch of a cleaned segment is also retained, so that the file itself shows its end offset. Unlike in Kafka,
-//! tombstones and transaction markers are also retained while any replica is out of sync.
+//! so is the last batch of each leader epoch, and tombstones and transaction markers are retained while any replica is
+//! out of sync.
 //!
 //! Compaction never touches uncommitted or unflushed records, or the active segment. It holds the log's mutex only for
 //! renames, and readers notice nothing except the removed records. It uses no memory maps and at most one thread per

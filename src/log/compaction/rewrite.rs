@@ -41,6 +41,8 @@ struct SegmentGroup {
     buffer: Vec<Batch>,
     buffered_bytes: usize,
     written: u64,
+    /// The source batch that was read last, if it was removed.
+    last_removed: Option<Batch>,
 }
 
 impl Rewrite {
@@ -107,7 +109,14 @@ impl Rewrite {
         if sources.iter().any(|source| source.has_aborted) {
             segment.aborted_index(); // create a transaction index, even an empty one, to replace the old one
         }
-        Ok(Some(SegmentGroup { sources, segment, buffer: Vec::new(), buffered_bytes: 0, written: 0 }))
+        Ok(Some(SegmentGroup {
+            sources,
+            segment,
+            buffer: Vec::new(),
+            buffered_bytes: 0,
+            written: 0,
+            last_removed: None,
+        }))
     }
 
     fn copy_batches(
@@ -131,6 +140,13 @@ impl Rewrite {
             let is_end = is_last && self.cursor.position + header.size() as u64 == source.size;
             let retained = self.filter(&batch, input, is_end);
             let retained = retained.map_err(|error| reader.undecodable_error(self.cursor, &error))?;
+
+            // The last batch of each leader epoch stays too. If the epoch file is lost, only the end of that batch
+            // shows where the next epoch began.
+            let previous = std::mem::replace(&mut group.last_removed, retained.is_none().then_some(batch));
+            if let Some(last) = previous.filter(|previous| previous.header().leader_epoch != header.leader_epoch) {
+                group.push(last.without_records(), reader, options)?;
+            }
 
             // An index entry is copied only together with its marker. Without the marker that ends the aborted range,
             // consumers would also skip the producer's later records.
@@ -203,8 +219,8 @@ impl Rewrite {
     fn filter_records(&mut self, batch: &Batch, input: &CleanerInput) -> Result<Option<Batch>, RecordError> {
         let header = batch.header();
 
-        // Note the transaction even if this batch is dropped here. `filter` may keep it as an empty batch, which still
-        // needs its marker.
+        // Note the transaction even if this batch is dropped here. It may be kept as an empty batch, which still needs
+        // its marker.
         if header.attributes.is_transactional() {
             self.open_txns.insert(header.producer_id);
             if self.keys.aborted.contains(header) {

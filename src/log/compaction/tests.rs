@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::*;
+use crate::base::disk::Disk;
 use crate::base::ids::{LeaderEpoch, PartitionIndex, TopicId, Uuid};
 use crate::base::rng::Rng;
 use crate::base::tests::memory_disk::MemoryDisk;
@@ -65,7 +66,8 @@ impl TestLog {
 
     fn append(&mut self, batch: Batch) -> Offset {
         let mut batches = [batch];
-        let appended = self.log.append(&mut batches, LeaderEpoch(0), self.now).expect("append failed");
+        let epoch = self.log.epochs().last().map_or(LeaderEpoch(0), |last| last.epoch);
+        let appended = self.log.append(&mut batches, epoch, self.now).expect("append failed");
         self.owner.on_appended(&mut self.log, &batches).expect("indexing failed");
         appended.base
     }
@@ -249,6 +251,22 @@ fn latest_record_of_each_key_keeps_its_offset() {
     }
     let dirty = test.log.dirty_range(&CONFIG, Offset(100), test.now).expect("dirty_range failed");
     assert_eq!((dirty.dirty_bytes, dirty.should_compact(&CONFIG)), (0, false), "nothing is left to compact");
+}
+
+#[test]
+fn a_compacted_log_shows_where_its_epochs_began_without_the_epoch_file() {
+    let mut test = TestLog::new();
+    for epoch in [2, 2, 2, 5, 5, 5, 5, 8, 8, 8] {
+        test.log.begin_epoch(LeaderEpoch(epoch)).expect("begin_epoch failed");
+        test.put("key", Some("value"));
+    }
+    test.compact_past_delete_retention();
+    assert_eq!(test.records().len(), 2, "only the latest value of each key should remain");
+
+    let epochs = test.log.epochs().to_vec();
+    test.disk.remove_file(&Path::new(DIR).join("leader-epoch-checkpoint")).expect("remove failed");
+    test.reopen(LastShutdown::Crash);
+    assert_eq!(test.log.epochs(), epochs);
 }
 
 #[test]

@@ -91,6 +91,14 @@ fn a_rebuild_keeps_epochs_whose_records_were_compacted_away() {
 }
 
 #[test]
+fn a_rebuild_gives_a_gap_to_the_later_epoch_unless_the_checkpoint_knows_better() {
+    let batches = [(4, 10, 20), (6, 130, 140)];
+    assert_eq!(rebuilt_with_gaps(&[], 0, &batches, 140), [start(4, 0), start(6, 20)]);
+    assert_eq!(rebuilt_with_gaps(&[(4, 0), (5, 50)], 0, &batches, 140), [start(4, 0), start(5, 50), start(6, 50)]);
+    assert_eq!(rebuilt_with_gaps(&[(4, 0), (6, 90)], 0, &batches, 140), [start(4, 0), start(6, 90)]);
+}
+
+#[test]
 fn a_follower_adds_epochs_whose_records_were_compacted_away() {
     let leader = epochs(&[(4, 0), (5, 100), (6, 120), (7, 140)]);
     let mut follower = EpochCache::default();

@@ -4,10 +4,9 @@
 //! checkpoint. A crash in between, or a lost checkpoint, brings the records back without their epochs. A comparison
 //! with another replica would then find that the two logs diverge at their very start (R2).
 //!
-//! The batches do not show where an epoch began inside a compaction gap, so the whole gap goes to the later epoch.
-//! If that is wrong, a copy that ends in the gap seems to diverge: a follower stops until the next election (R3), a
-//! mirror stops, and a remote log makes this replica count as damaged. With the opposite guess, a follower could keep
-//! and serve records that were never committed.
+//! Compaction keeps the last batch of each epoch, so a gap belongs to the epoch that follows it. In a log that Kafka
+//! has compacted, that is only a guess. If it is wrong, a follower, a mirror or a remote log that ends in the gap seems
+//! to diverge. With the opposite guess, a follower could keep and serve records that were never committed.
 
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::epochs::{EpochCache, EpochStart};
@@ -20,7 +19,8 @@ impl Log {
     ///
     /// Changes nothing if those batches are damaged. As in all flushed segments, the first read reports that.
     pub(super) fn restore_first_epochs(&mut self, first_stored: Option<LeaderEpoch>) -> Result<(), LogError> {
-        // Validation may have added some earlier epochs. They are searched again, because it ignores the rule for gaps.
+        // Validation may have added some earlier epochs. They are searched again, because it has trusted the start of
+        // the first stored epoch, which may have moved into a gap together with the log start.
         let entries = self.epochs.entries();
         let first_known = entries.iter().find(|entry| Some(entry.epoch) == first_stored).or(entries.first());
         match self.read_epochs_before(first_known.copied()) {
