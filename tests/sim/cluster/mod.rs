@@ -609,7 +609,11 @@ impl Driver {
         let Some(host) = NAMES.iter().position(|it| *it == name) else { return false };
         let has_hung = self.faults.as_ref().is_some_and(|faults| faults.has_hung(host));
         let may_fail = self.cluster.hosts[host].process().may_fail;
-        may_fail || has_hung && message.contains("log_dir.stalled")
+
+        // A topic can be restored before the broker has finished such a removal. It then finds that the log has lost
+        // its records, and copies them again.
+        let is_half_removed = self.cluster.hosts[host].machine.disk.names_half_removed_log(message);
+        may_fail || has_hung && message.contains("log_dir.stalled") || is_half_removed && message.contains("is corrupt")
     }
 
     fn abort(&self, sim: &Sim<'_>, reason: &str) {

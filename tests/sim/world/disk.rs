@@ -57,6 +57,8 @@ struct State {
     rename_error: Option<io::ErrorKind>,
     /// A directory whose disk has failed, with the process that was running then. See [`SimDisk::fail_dir`].
     failed_dir: Option<(PathBuf, u64)>,
+    /// The names of the logs whose removal has failed after their files were moved. Only an overlay moves single files.
+    half_removed: BTreeSet<String>,
     /// How many more disk calls the current process may make before it is treated as killed.
     calls_left: Option<u64>,
     names: Names,
@@ -103,6 +105,7 @@ impl SimDisk {
             failing_ops: BTreeSet::new(),
             rename_error: None,
             failed_dir: None,
+            half_removed: BTreeSet::new(),
             calls_left: None,
             names: root.clone(),
             durable_names: root,
@@ -231,6 +234,12 @@ impl SimDisk {
     #[allow(dead_code, reason = "the simulator derives this setting from the seed")]
     pub fn set_overlay(&self, is_overlay: bool) {
         self.lock().is_overlay = is_overlay;
+    }
+
+    /// Returns whether a message names a log whose failed removal has left its directory without files.
+    #[allow(dead_code, reason = "only the simulator checks the errors that a node logs")]
+    pub fn names_half_removed_log(&self, message: &str) -> bool {
+        self.lock().half_removed.iter().any(|name| message.contains(&format!("/{name} ")))
     }
 
     /// Makes the next call of this operation fail.
@@ -535,8 +544,12 @@ impl Disk for SimDisk {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.lock_if_alive()?;
-        state.check_fault(DiskOp::Sync)?;
-        state.check_dir(dir, DiskOp::Sync)?;
+        if let Err(error) = state.check_fault(DiskOp::Sync).and_then(|()| state.check_dir(dir, DiskOp::Sync)) {
+            // A log such as `orders-0` is moved to `orders-0.TAG-delete` before it is deleted.
+            let discarded = dir.file_name().and_then(|name| name.to_str()?.strip_suffix("-delete")?.rsplit_once('.'));
+            state.half_removed.extend(discarded.map(|(name, _)| name.to_owned()));
+            return Err(error);
+        }
         state.require_dir(dir)?;
         let touches = |change: &NameChange| match change {
             NameChange::Add(path, _) | NameChange::Remove(path) => path == dir || path.parent() == Some(dir),
