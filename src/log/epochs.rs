@@ -230,11 +230,18 @@ pub(super) struct EpochRebuilder {
     pending: VecDeque<EpochStart>,
     /// The end offset of the last scanned batch.
     end: Offset,
+    /// The base offset of the segment that is being scanned.
+    segment_base: Offset,
 }
 
 impl EpochRebuilder {
     pub(super) fn new(stored: Vec<EpochStart>) -> Self {
-        Self { pending: stored.clone().into(), stored, rebuilt: EpochCache::default(), end: Offset(0) }
+        let pending = stored.clone().into();
+        Self { pending, stored, rebuilt: EpochCache::default(), end: Offset(0), segment_base: Offset(0) }
+    }
+
+    pub(super) fn enter_segment(&mut self, base: Offset) {
+        self.segment_base = base;
     }
 
     pub(super) fn first_stored(&self) -> Option<LeaderEpoch> {
@@ -262,8 +269,10 @@ impl EpochRebuilder {
             }
         }
 
-        // Compaction keeps the last batch of each epoch, so a gap before a batch belongs to that batch's epoch.
-        let start = self.rebuilt.last().map_or(self.end, |last| last.start.max(self.end));
+        // Compaction keeps the last batch of each epoch, so a gap before a batch belongs to that batch's epoch. A gap
+        // between two segments is damage. It stays with the earlier epoch, so that a follower's read reveals it.
+        let gap_start = self.end.max(self.segment_base);
+        let start = self.rebuilt.last().map_or(gap_start, |last| last.start.max(gap_start));
         self.rebuilt.begin(epoch, start);
         self.end = next;
     }

@@ -452,6 +452,7 @@ impl<'a> Recovery<'a> {
             }
         };
 
+        self.epochs.enter_segment(self.segments[index].base());
         if index == self.first {
             self.epochs.start_scan(entry.map_or_else(|| self.segments[index].base(), |entry| entry.base_offset));
         }

@@ -1,8 +1,10 @@
 //! Tests of a log that is opened with a lower start offset than it had, because the checkpoint was not written in time.
 
 use std::io::IoSlice;
+use std::path::Path;
 
-use super::{NOW, assigned_batch, contents, create_on_new_disk, file, open};
+use super::{DIR, NOW, assigned_batch, contents, create_on_new_disk, file, open};
+use crate::base::disk::Disk;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::{LastShutdown, LogOptions};
@@ -61,6 +63,15 @@ fn the_lost_end_of_a_segment_is_not_taken_for_a_gap() {
     let disk = write_log(&BATCHES, 6);
     file(&disk, "00000000000000000003.log").set_len(assigned_batch(3, 5).size() as u64).unwrap();
     assert_eq!(recover_epochs(&disk, LastShutdown::CleanStop, 6), [(9, 6)]);
+}
+
+#[test]
+fn a_lost_segment_is_not_taken_for_a_gap_if_the_epoch_file_is_lost_too() {
+    let disk = write_log(&[(0, 3), (1, 3), (2, 3), (3, 3), (4, 5), (5, 5), (6, 8), (7, 8)], 0);
+    for name in ["00000000000000000003.log", "leader-epoch-checkpoint"] {
+        disk.remove_file(&Path::new(DIR).join(name)).unwrap();
+    }
+    assert_eq!(recover_epochs(&disk, LastShutdown::Crash, 8), [(3, 0), (8, 6)]);
 }
 
 #[test]
