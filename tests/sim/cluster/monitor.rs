@@ -162,6 +162,8 @@ pub struct ReplicaState {
     /// Whether this replica is outside the ISR, with an empty log, after an unclean election. The leader may then make
     /// it restart at a lower offset (R2), which removes no record.
     has_start_in_doubt: bool,
+    /// Whether the log has neither a record nor a leader epoch. One whose records were all deleted keeps an epoch.
+    was_reset: bool,
 }
 
 impl Monitor {
@@ -515,6 +517,7 @@ impl Monitor {
                 && last.is_none_or(|last| last.may_start_over && ends.end <= last.end),
             predates_unclean_election: self.is_compacted && unclean_epoch > Some(partition.end_with_epoch().epoch),
             has_start_in_doubt: unclean_epoch.is_some() && ends.log_start == ends.end,
+            was_reset: ends.log_start == ends.end && partition.end_with_epoch().epoch < LeaderEpoch(0),
             incarnation: node.incarnation,
             seen_at: self.now,
             local_start: ends.log_start,
@@ -559,7 +562,7 @@ impl Monitor {
         match self.replica(host, index).filter(|_| has_changed) {
             Some(last) if last.incarnation != node.incarnation => match end {
                 // A log that was reset has a high watermark but no records, so an older copy is the more complete one.
-                Some(_) if last.local_start == last.end => {}
+                Some(_) if last.was_reset => {}
                 Some(end) if end < last.high_watermark => self.report_violation(format!(
                     "{} restarted with a copy of partition {index} that ends at {end}, below its high watermark {}",
                     NAMES[host], last.high_watermark

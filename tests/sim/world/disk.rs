@@ -236,10 +236,11 @@ impl SimDisk {
         self.lock().is_overlay = is_overlay;
     }
 
-    /// Returns whether a message names a log whose failed removal has left its directory without files.
+    /// Returns whether a message names a log whose failed removal has left its directory without files. Each
+    /// such removal is reported only once, so that it cannot excuse a later loss.
     #[allow(dead_code, reason = "only the simulator checks the errors that a node logs")]
-    pub fn names_half_removed_log(&self, message: &str) -> bool {
-        self.lock().half_removed.iter().any(|name| message.contains(&format!("/{name} ")))
+    pub fn take_half_removed_log(&self, message: &str) -> bool {
+        self.lock().half_removed.extract_if(.., |name| message.contains(&format!("/{name} is corrupt"))).count() > 0
     }
 
     /// Makes the next call of this operation fail.
