@@ -612,7 +612,7 @@ impl Driver {
 
         // A topic can be restored before the broker has finished such a removal. It then finds that the log has lost
         // its records, and copies them again.
-        let is_half_removed = self.cluster.hosts[host].machine.disk.take_half_removed_log(message);
+        let is_half_removed = self.cluster.hosts[host].machine.disk.names_half_removed_log(message);
         may_fail || has_hung && message.contains("log_dir.stalled") || is_half_removed
     }
 

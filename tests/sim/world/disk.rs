@@ -236,11 +236,10 @@ impl SimDisk {
         self.lock().is_overlay = is_overlay;
     }
 
-    /// Returns whether a message names a log whose failed removal has left its directory without files. Each
-    /// such removal is reported only once, so that it cannot excuse a later loss.
+    /// Returns whether a message names a log whose failed removal has left its directory without files.
     #[allow(dead_code, reason = "only the simulator checks the errors that a node logs")]
-    pub fn take_half_removed_log(&self, message: &str) -> bool {
-        self.lock().half_removed.extract_if(.., |name| message.contains(&format!("/{name} is corrupt"))).count() > 0
+    pub fn names_half_removed_log(&self, message: &str) -> bool {
+        self.lock().half_removed.iter().any(|name| message.contains(&format!("/{name} is corrupt")))
     }
 
     /// Makes the next call of this operation fail.
@@ -291,6 +290,19 @@ impl SimDisk {
 }
 
 impl State {
+    /// Updates `half_removed` after a sync of `dir`, which may be the target of a log that is moved file by file.
+    fn track_removal(&mut self, dir: &Path, is_synced: bool) {
+        // A log such as `orders-0` moves to `orders-0.TAG-delete` to be deleted, or under `truncated` to be replaced.
+        let Some(name) = dir.file_name().and_then(|name| name.to_str()) else { return };
+        let discarded = name.strip_suffix("-delete").and_then(|name| name.rsplit_once('.')).map(|(name, _)| name);
+        let archived = dir.iter().any(|part| part == "truncated").then_some(name);
+        if !is_synced {
+            self.half_removed.extend(discarded.map(str::to_owned));
+        } else if let Some(name) = discarded.or(archived) {
+            self.half_removed.remove(name);
+        }
+    }
+
     fn visit_below(&self, dir: &Path, names: impl Fn(&Self) -> &Names, mut visit: impl FnMut(&Path, &FileContent)) {
         let below = names(self).range(dir.to_owned()..).take_while(|(path, _)| path.starts_with(dir));
         for (path, node) in below {
@@ -545,12 +557,9 @@ impl Disk for SimDisk {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut state = self.lock_if_alive()?;
-        if let Err(error) = state.check_fault(DiskOp::Sync).and_then(|()| state.check_dir(dir, DiskOp::Sync)) {
-            // A log such as `orders-0` is moved to `orders-0.TAG-delete` before it is deleted.
-            let discarded = dir.file_name().and_then(|name| name.to_str()?.strip_suffix("-delete")?.rsplit_once('.'));
-            state.half_removed.extend(discarded.map(|(name, _)| name.to_owned()));
-            return Err(error);
-        }
+        let checked = state.check_fault(DiskOp::Sync).and_then(|()| state.check_dir(dir, DiskOp::Sync));
+        state.track_removal(dir, checked.is_ok());
+        checked?;
         state.require_dir(dir)?;
         let touches = |change: &NameChange| match change {
             NameChange::Add(path, _) | NameChange::Remove(path) => path == dir || path.parent() == Some(dir),
