@@ -1,16 +1,17 @@
-//! A scenario in which a replica is away for longer than a compacted topic keeps its tombstones.
+//! Scenarios in which the cleaner works on a topic while one of its replicas is away, or while it is deleted.
 
+use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dohle::base::ids::{Offset, PartitionIndex};
 use dohle::client::{Consumer, Producer, ProducerOptions, TopicPartition};
-use dohle::controller::{Command, CreateTopics, ElectLeaders, ElectionKind, NewTopic};
+use dohle::controller::{Command, CreateTopics, DeleteTopics, ElectLeaders, ElectionKind, NewTopic, TopicNameOrId};
 use dohle::kafka_wire::Text;
 use dohle::metadata::Image;
 
 use super::start_and_fill;
-use super::test_cluster::{Outcome, TIMEOUT, TestCluster, VOTERS};
+use super::test_cluster::{DATA_DIR, Outcome, TIMEOUT, TestCluster, VOTERS};
 use crate::hosts::node_at;
 
 const USERS: &str = "users";
@@ -25,7 +26,7 @@ const CLEANER_INTERVAL: Duration = Duration::from_secs(16);
 pub fn key_is_deleted_while_a_replica_is_away(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, 3)?;
     let absent = cluster.random_below(VOTERS);
-    create_compacted_topic(cluster, absent)?;
+    create_compacted_topic(cluster, absent, VOTERS, ("segment.ms", "1000"))?;
     write(cluster, DELETED_KEY, Some("value"))?;
     cluster.hosts.advance(Duration::from_secs(1))?;
     cluster.hosts.kill(absent);
@@ -49,14 +50,58 @@ pub fn key_is_deleted_while_a_replica_is_away(cluster: &mut TestCluster<'_>) -> 
     }
 }
 
-/// Creates the topic, with the node `preferred` as its preferred leader.
-fn create_compacted_topic(cluster: &mut TestCluster<'_>, preferred: usize) -> Outcome {
-    let replicas = (0..VOTERS).map(|step| node_at((preferred + step) % VOTERS)).collect();
+/// A topic is deleted and created again between two steps of a compaction pass. The pass must not write its output to
+/// the new topic's directory, which has the same path, because the new topic's own pass uses the same file names.
+pub fn topic_is_created_again_during_a_compaction(cluster: &mut TestCluster<'_>) -> Outcome {
+    cluster.extra_flags = "--set log.cleaner.backoff.ms=500 --set log.cleaner.io.max.bytes.per.second=500000".into();
+    start_and_fill(cluster, 3)?;
+    let node = cluster.random_below(VOTERS);
+    let segment_limit = ("segment.bytes", "6000000");
+    create_compacted_topic(cluster, node, 1, segment_limit)?;
+
+    // The last record closes a segment that is too large for one step. The output of a smaller one would be written
+    // and deleted again within a step, where nothing can observe it.
+    let old_value = "old".repeat(300_000);
+    for key in 0..7 {
+        write(cluster, &key.to_string(), Some(&old_value))?;
+    }
+
+    // The cleaner is throttled for nine seconds after its first step.
+    cluster.hosts.advance(Duration::from_secs(3))?;
+    cluster.submit(Command::DeleteTopics(DeleteTopics { topics: vec![TopicNameOrId::Name(USERS.to_owned())] }))?;
+    cluster.wait_for("the topic is deleted", |image| image.topics().named(USERS).is_none())?;
+    create_compacted_topic(cluster, node, 1, segment_limit)?;
+    write(cluster, "key", Some("value"))?;
+
+    let dir = Path::new(DATA_DIR).join("log").join(format!("{USERS}-{PARTITION}"));
+    for _ in 0..20 {
+        cluster.hosts.advance(Duration::from_secs(1))?;
+        let mut sizes = Vec::new();
+        cluster.hosts.all[node]
+            .machine
+            .disk
+            .visit_files(&dir, |path, bytes| sizes.push((bytes.len(), path.to_owned())));
+        let (size, path) = sizes.into_iter().max().ok_or("the new topic has no files")?;
+        if size >= old_value.len() {
+            return Err(format!("the deleted topic's log has written {size} bytes to {}", path.display()));
+        }
+    }
+    Ok(())
+}
+
+/// Creates the topic, with the node `preferred` as its preferred leader. The setting `segment_limit` closes segments.
+fn create_compacted_topic(
+    cluster: &mut TestCluster<'_>,
+    preferred: usize,
+    replication_factor: usize,
+    segment_limit: (&str, &str),
+) -> Outcome {
+    let replicas = (0..replication_factor).map(|step| node_at((preferred + step) % VOTERS)).collect();
     let configs = [
         ("cleanup.policy", "compact"),
         ("delete.retention.ms", "1000"),
         ("min.cleanable.dirty.ratio", "0.01"),
-        ("segment.ms", "1000"),
+        segment_limit,
     ];
     let topic = NewTopic {
         name: USERS.to_owned(),
@@ -69,11 +114,13 @@ fn create_compacted_topic(cluster: &mut TestCluster<'_>, preferred: usize) -> Ou
     cluster.wait_for("the topic exists", |image| image.topics().named(USERS).is_some())
 }
 
-fn write(cluster: &mut TestCluster<'_>, key: &'static str, value: Option<&'static str>) -> Outcome<Offset> {
+fn write(cluster: &mut TestCluster<'_>, key: &str, value: Option<&str>) -> Outcome<Offset> {
+    let key = Bytes::from(key.to_owned());
+    let value = value.map(|value| Bytes::from(value.to_owned()));
     cluster.run_client("write a key", async move |client| {
         let options = ProducerOptions { delivery_timeout: TIMEOUT, request_timeout: TIMEOUT / 6, batch_bytes: 2_000 };
         let producer = Producer::new(&client, options);
-        producer.send(&Text::from_static(USERS), PARTITION, Some(Bytes::from(key)), value.map(Bytes::from)).await
+        producer.send(&Text::from_static(USERS), PARTITION, Some(key), value).await
     })
 }
 

@@ -43,7 +43,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 25] = [
+const SCENARIOS: [(&str, Scenario); 26] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -69,6 +69,7 @@ const SCENARIOS: [(&str, Scenario); 25] = [
     ("a failover takes four writes to the Raft log", failover_takes_four_raft_writes),
     ("a rolling restart", rolling_restart::nodes_restart_as_soon_as_the_previous_one_has_caught_up),
     ("the controller dies before it replies", lost_replies::controller_dies_before_it_replies),
+    ("a topic is created again during a compaction", compaction::topic_is_created_again_during_a_compaction),
 ];
 
 /// The number of scenarios. Consecutive seeds cycle through them.
