@@ -611,7 +611,7 @@ impl Driver {
         let may_fail = self.cluster.hosts[host].process().may_fail;
 
         // A disk failure can interrupt the removal of a log. If the topic is then restored, the broker finds that the
-        // log has lost its records, and copies them again.
+        // log has lost its records. It keeps the replica offline, and copies them again if another replica leads.
         let is_half_removed = self.cluster.hosts[host].machine.disk.names_half_removed_log(message);
         may_fail || has_hung && message.contains("log_dir.stalled") || is_half_removed
     }

@@ -57,8 +57,9 @@ struct State {
     rename_error: Option<io::ErrorKind>,
     /// A directory whose disk has failed, with the process that was running then. See [`SimDisk::fail_dir`].
     failed_dir: Option<(PathBuf, u64)>,
-    /// The names of the logs whose removal has failed after their files were moved. Only an overlay moves single files.
-    half_removed: BTreeSet<String>,
+    /// The logs whose removal has failed after their files were moved, by name, each with the directory that has the
+    /// files now. Only an overlay moves single files.
+    half_removed: BTreeMap<String, PathBuf>,
     /// How many more disk calls the current process may make before it is treated as killed.
     calls_left: Option<u64>,
     names: Names,
@@ -105,7 +106,7 @@ impl SimDisk {
             failing_ops: BTreeSet::new(),
             rename_error: None,
             failed_dir: None,
-            half_removed: BTreeSet::new(),
+            half_removed: BTreeMap::new(),
             calls_left: None,
             names: root.clone(),
             durable_names: root,
@@ -169,6 +170,7 @@ impl SimDisk {
         let mut state = self.lock();
         state.names.retain(|path, _| !path.starts_with(dir));
         state.durable_names.retain(|path, _| !path.starts_with(dir));
+        state.half_removed.retain(|_, path| !path.starts_with(dir));
         state.pending.retain(|change| {
             let (NameChange::Add(path, _) | NameChange::Remove(path) | NameChange::Rename(path, _)) = change;
             !path.starts_with(dir)
@@ -226,6 +228,7 @@ impl SimDisk {
         (state.names, state.durable_names) = (root.clone(), root);
         state.pending.clear();
         state.files.clear();
+        state.half_removed.clear();
         state.failed_dir = None;
     }
 
@@ -239,7 +242,7 @@ impl SimDisk {
     /// Returns whether a message names a log whose failed removal has left its directory without files.
     #[allow(dead_code, reason = "only the simulator checks the errors that a node logs")]
     pub fn names_half_removed_log(&self, message: &str) -> bool {
-        self.lock().half_removed.iter().any(|name| message.contains(&format!("/{name} is corrupt")))
+        self.lock().half_removed.keys().any(|name| message.contains(&format!("/{name} is corrupt")))
     }
 
     /// Makes the next call of this operation fail.
@@ -297,7 +300,7 @@ impl State {
         let discarded = name.strip_suffix("-delete").and_then(|name| name.rsplit_once('.')).map(|(name, _)| name);
         let archived = dir.iter().any(|part| part == "truncated").then_some(name);
         if !is_synced {
-            self.half_removed.extend(discarded.map(str::to_owned));
+            self.half_removed.extend(discarded.map(|name| (name.to_owned(), dir.to_owned())));
         } else if let Some(name) = discarded.or(archived) {
             self.half_removed.remove(name);
         }
