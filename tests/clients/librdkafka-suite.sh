@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs librdkafka's test suite against a three-node cluster, and compares the results with librdkafka-suite.md.
 #
-#   librdkafka-suite.sh              Run every test that the table expects to pass or fail. Takes about 40 minutes.
+#   librdkafka-suite.sh              Run every test that the table expects to pass or fail. Takes about 50 minutes.
 #   librdkafka-suite.sh 0011 0081    Run only these tests, and print the output of any with an unexpected result.
 #   librdkafka-suite.sh fetch        Only build the suite.
 #
@@ -132,9 +132,10 @@ find_scenario() {
 # Runs one test and prints its result: pass, fail or skip.
 run_test() {
     local name=$1 only=$2 scenario=$3 status=0 config=$workdir/$4/test.conf
+    # If the variable CI is set, the suite skips its latency tests and relaxes others. The table lists the full results.
     (cd "$home/tests" && LD_LIBRARY_PATH=../src:../src-cpp TESTS=$name SUBTESTS=$only TEST_KAFKA_VERSION=4.3.1 \
         KAFKA_PATH=$workdir/kafka BROKERS=$(sed -n 's/^bootstrap.servers=//p' "$config") RDKAFKA_TEST_CONF=$config \
-        timeout -k 5 900 ./test-runner -L -p1 -s "$scenario") >"$workdir/output" 2>&1 || status=$?
+        env -u CI timeout -k 5 900 ./test-runner -L -p1 -s "$scenario") >"$workdir/output" 2>&1 || status=$?
     rm -f "$home"/tests/stats_*.json
     sed -i 's/\x1b\[[0-9;]*m//g' "$workdir/output"
     if [ $status != 0 ]; then
