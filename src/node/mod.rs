@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A component serves requests only after its dependencies are ready. Each component stops when it is dropped, so a
-//! failed startup leaves nothing running.
+//! failed startup leaves nothing running. The data directory stays locked until the process exits.
 
 mod address;
 mod control;
@@ -26,12 +26,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::{Instant, sleep};
 use tonic::transport::server::Router;
 use tracing::info;
 
 use crate::admin::port::{AdminGate, AdminPort, NodeServices, QuorumQuery, StartingNode};
 use crate::base::World;
-use crate::base::disk::FileLock;
 use crate::base::error::HintedError;
 use crate::base::executor::Task;
 use crate::broker::{Broker, ControllerLink};
@@ -59,6 +59,11 @@ const QUORUM_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 const LOCK_FILE: &str = ".lock";
 
+/// How long to wait for the lock of the data directory. A process that was killed holds it until the kernel has freed
+/// its memory, and a node that is started right after `kill -9` reaches the lock sooner than that.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(3);
+const LOCK_RETRY: Duration = Duration::from_millis(20);
+
 /// A running node. Fields are dropped in declaration order, from the top layer to the lowest.
 pub struct RunningNode {
     health: Health,
@@ -72,7 +77,6 @@ pub struct RunningNode {
     control: Option<ControlPlane>,
     services: ControlServices,
     audit: Option<AuditWriter>,
-    _data_directory: Box<dyn FileLock>,
 }
 
 impl RunningNode {
@@ -88,7 +92,7 @@ impl RunningNode {
     async fn assemble(world: &World, config: &NodeConfig) -> Result<Self, StartError> {
         let config = &resolve_config(world, config)?;
         let health = Health::default();
-        let data_directory = open_data_directory(world, config)?;
+        open_data_directory(world, config).await?;
         health.set(Condition::DataDirectory, true);
         let Ports { admin, peer, mut kafka, mut registry } = Ports::bind(world, config).await?;
         let admin_address = admin.address;
@@ -175,7 +179,6 @@ impl RunningNode {
             control,
             services: plane,
             audit,
-            _data_directory: data_directory,
         })
     }
 
@@ -352,20 +355,40 @@ fn resolve_config(world: &World, config: &NodeConfig) -> Result<NodeConfig, Star
 }
 
 /// Locks the data directory, and checks that the node may run with it and its log directories.
-fn open_data_directory(world: &World, config: &NodeConfig) -> Result<Box<dyn FileLock>, StartError> {
-    let lock = lock_data_directory(world, &config.data_dir)?;
+async fn open_data_directory(world: &World, config: &NodeConfig) -> Result<(), StartError> {
+    lock_data_directory(world, &config.data_dir).await?;
     membership::check_second_cluster_marker(world, &config.data_dir)?;
     if config.roles.broker {
         let lost_ids = config.settings.list(key!("dohle.lost.log.dir.ids"));
         crate::broker::check_for_missing_log_dirs(&world.disk, &config.data_dir, &config.log_dirs, lost_ids)?;
     }
-    Ok(lock)
+    Ok(())
 }
 
-fn lock_data_directory(world: &World, path: &Path) -> Result<Box<dyn FileLock>, StartError> {
-    let locked = world.disk.create_dir(path).and_then(|()| world.disk.lock(&path.join(LOCK_FILE)));
-    locked.map_err(|cause| match cause.kind() {
-        io::ErrorKind::WouldBlock => StartError::InUse { path: path.to_owned() },
-        _ => StartError::DataDirectory { path: path.to_owned(), cause },
-    })
+/// Locks the data directory until the process exits. Waits for up to [`LOCK_TIMEOUT`] if another process has the lock.
+///
+/// Stopping a node does not wait for all of its workers, because a disk call may hang. Only the end of the process
+/// shows that none of them can still change a file.
+async fn lock_data_directory(world: &World, path: &Path) -> Result<(), StartError> {
+    let deadline = Instant::now() + LOCK_TIMEOUT;
+    let mut has_logged = false;
+    loop {
+        match world.disk.create_dir(path).and_then(|()| world.disk.lock(&path.join(LOCK_FILE))) {
+            Ok(lock) => {
+                std::mem::forget(lock);
+                return Ok(());
+            }
+            Err(cause) if cause.kind() == io::ErrorKind::WouldBlock => {}
+            Err(cause) => return Err(StartError::DataDirectory { path: path.to_owned(), cause }),
+        }
+        if Instant::now() >= deadline {
+            return Err(StartError::InUse { path: path.to_owned() });
+        }
+        if !has_logged {
+            let path = path.display();
+            info!(event = "node.waiting_for_lock", %path, "waiting for another process to release the data directory");
+            has_logged = true;
+        }
+        sleep(LOCK_RETRY).await;
+    }
 }

@@ -22,7 +22,6 @@ use super::security::SavedState;
 use super::{QUORUM_STATUS_TIMEOUT, lock_data_directory};
 use crate::base::World;
 use crate::base::data_format::FormatMismatch;
-use crate::base::disk::FileLock;
 use crate::base::error::HintedError;
 use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId, RecoveryId};
 use crate::broker::ControllerLink;
@@ -107,7 +106,7 @@ impl From<RecoveryError> for HintedError {
     }
 }
 
-/// A disaster recovery that is prepared but not applied yet. It holds the lock on the data directory.
+/// A disaster recovery that is prepared but not applied yet. Its data directory is locked.
 pub struct PreparedRecovery {
     data_dir: PathBuf,
     identity: NodeIdentity,
@@ -119,7 +118,6 @@ pub struct PreparedRecovery {
     pub(crate) is_stage_unknown: bool,
     /// Whether the node must start locked, whatever security stage the metadata has.
     pub(crate) starts_locked: bool,
-    _lock: Box<dyn FileLock>,
 }
 
 /// A summary of which metadata and replicas a disaster recovery keeps, and which it may lose.
@@ -190,7 +188,7 @@ impl PreparedRecovery {
         if !NodeIdentity::exists(&*world.disk, data_dir).map_err(io_error(data_dir))? {
             return Err(no_metadata());
         }
-        let lock = lock(world, data_dir)?;
+        lock(world, data_dir).await?;
         let identity = NodeIdentity::read(&*world.disk, data_dir, None)?.ok_or_else(no_metadata)?;
 
         // Opening a store that does not exist would create an empty one. A store may also exist without having received
@@ -213,7 +211,7 @@ impl PreparedRecovery {
         lost.retain(|node| !wait_for.contains(node));
 
         let source = Backup { cluster: identity.roster.cluster, metadata };
-        Self::prepare(world, (data_dir, lock), identity, &source, &Vec::from_iter(lost)).await
+        Self::prepare(world, data_dir, identity, &source, &Vec::from_iter(lost)).await
     }
 
     /// Prepares a recovery from a backup. `node` is needed only if the data directory does not record its node id.
@@ -225,7 +223,7 @@ impl PreparedRecovery {
     ) -> Result<Self, RecoveryError> {
         // A mistyped path must not become a new data directory.
         world.disk.list(data_dir).map_err(io_error(data_dir))?;
-        let lock = lock(world, data_dir)?;
+        lock(world, data_dir).await?;
 
         // The disaster may have destroyed `node.toml` too, so a missing identity is rebuilt instead of being an error.
         let (identity, is_new) = match NodeIdentity::read(&*world.disk, data_dir, node) {
@@ -245,13 +243,13 @@ impl PreparedRecovery {
         let is_stage_unknown = is_new
             && backup.metadata.image.security_stage() < SecurityStage::Locked
             && SavedState::read(&*world.disk, data_dir).map_err(io_error(data_dir))? == SavedState::default();
-        let prepared = Self::prepare(world, (data_dir, lock), identity, backup, &[]).await?;
+        let prepared = Self::prepare(world, data_dir, identity, backup, &[]).await?;
         Ok(Self { action: "RestoreMetadata", is_stage_unknown, ..prepared })
     }
 
     async fn prepare(
         world: &World,
-        (data_dir, lock): (&Path, Box<dyn FileLock>),
+        data_dir: &Path,
         old: NodeIdentity,
         source: &Backup,
         lost: &[NodeId],
@@ -290,7 +288,6 @@ impl PreparedRecovery {
             action: "RecoverQuorum",
             is_stage_unknown: false,
             starts_locked: false,
-            _lock: lock,
         })
     }
 
@@ -404,9 +401,9 @@ async fn check_quorum_is_lost(
 }
 
 /// Locks the data directory. The data format is checked first, because locking creates a file.
-fn lock(world: &World, data_dir: &Path) -> Result<Box<dyn FileLock>, RecoveryError> {
+async fn lock(world: &World, data_dir: &Path) -> Result<(), RecoveryError> {
     check_data_formats(world, log_dirs(world, data_dir).iter().map(LogDir::path))?;
-    lock_data_directory(world, data_dir).map_err(|error| match error {
+    lock_data_directory(world, data_dir).await.map_err(|error| match error {
         StartError::DataDirectory { path, cause } => RecoveryError::Io { path, cause: HintedError::from_io(&cause) },
         _ => RecoveryError::NodeIsRunning(data_dir.to_owned()),
     })

@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use rustix::fs::{FlockOperation, flock};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
@@ -83,6 +84,34 @@ fn the_data_directory_is_locked_until_the_server_exits() {
     assert!(text.contains("is in use by a running node\nhint: stop that node, or set another --data-dir"), "{text}");
     first.kill();
     start(&data).wait_for_event("node.started");
+}
+
+#[test]
+fn a_server_waits_for_a_data_directory_that_is_about_to_be_released() {
+    // This lock stands for that of a killed node, which is released too soon to be met reliably.
+    let data = TempDir::new().unwrap();
+    let lock = std::fs::File::create(data.path().join(".lock")).unwrap();
+    flock(&lock, FlockOperation::LockExclusive).unwrap();
+
+    let mut server = start(&data);
+    server.wait_for_event("node.waiting_for_lock");
+    flock(&lock, FlockOperation::Unlock).unwrap();
+    server.wait_for_event("node.started");
+}
+
+#[test]
+fn a_server_that_stops_holds_the_lock_until_its_process_exits() {
+    let data = TempDir::new().unwrap();
+    let mut server = start(&data);
+    server.wait_for_event("node.ready");
+    let lock = std::fs::File::open(data.path().join(".lock")).unwrap();
+    send_signal(server.id(), Signal::TERM);
+    flock(&lock, FlockOperation::LockExclusive).unwrap();
+
+    // An exiting process loses its memory, which holds its command line, before its files are closed.
+    let command_line = std::fs::read_to_string(format!("/proc/{}/cmdline", server.id())).unwrap();
+    assert_eq!(command_line, "", "the lock was released while the process could still write");
+    assert_eq!(server.stop(Signal::TERM).code(), Some(0));
 }
 
 #[test]
