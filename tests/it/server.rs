@@ -6,7 +6,7 @@ use rustix::fs::{FlockOperation, flock};
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use crate::process::{DOHLE, Server, http_get, poll_until, send_signal};
+use crate::process::{DOHLE, Server, TIMEOUT, http_get, poll_until, send_signal};
 
 /// The most threads that an idle node may keep, apart from those whose number depends on the cores.
 const MAX_IDLE_THREADS: usize = 26;
@@ -105,11 +105,16 @@ fn a_server_that_stops_holds_the_lock_until_its_process_exits() {
     let mut server = start(&data);
     server.wait_for_event("node.ready");
     let lock = std::fs::File::open(data.path().join(".lock")).unwrap();
-    send_signal(server.id(), Signal::TERM);
-    flock(&lock, FlockOperation::LockExclusive).unwrap();
+    let process = server.id();
+    let (sender, receiver) = std::sync::mpsc::sync_channel(1);
+    std::thread::spawn(move || {
+        flock(&lock, FlockOperation::LockExclusive).unwrap();
+        sender.send(std::fs::read_to_string(format!("/proc/{process}/cmdline")))
+    });
+    send_signal(process, Signal::TERM);
 
     // An exiting process loses its memory, which holds its command line, before its files are closed.
-    let command_line = std::fs::read_to_string(format!("/proc/{}/cmdline", server.id())).unwrap();
+    let command_line = receiver.recv_timeout(TIMEOUT).expect("the lock was not released").unwrap();
     assert_eq!(command_line, "", "the lock was released while the process could still write");
     assert_eq!(server.stop(Signal::TERM).code(), Some(0));
 }
