@@ -57,6 +57,8 @@ const TICK_MS: u64 = 1 << 31;
 const CLEANUP_MS: u64 = 4 * TICK_MS;
 /// How many ticks the work that is due may take. One tick deletes 50 to 100 groups, and an input can hold about 300.
 const MAX_STEPS: usize = 8;
+/// The time within which a transaction that is due must end. It is too short for the retry of a failed attempt.
+const FOLLOW_UP_MS: u64 = 100;
 
 const CLIENT: ClientInfo<'static> = ClientInfo { id: "fuzz", host: "/127.0.0.1", topic_filter: None, matches: None };
 /// The id and the process of each member that joins a streams group.
@@ -297,7 +299,7 @@ fn check_transactions(mut log: TestLog) {
     let mut transactions = replay_transactions(&log);
     let before = describe_transactions(&transactions);
     step_transactions(&mut transactions, &mut log, 0, TxnCoordinatorShard::activate);
-    step_transactions(&mut transactions, &mut log, TICK_MS, TxnCoordinatorShard::tick);
+    run_transaction_timers(&mut transactions, &mut log, TICK_MS);
     let after = describe_transactions(&transactions);
     assert_eq!(after.len(), before.len(), "a transactional id was lost");
     for (before, after) in before.iter().zip(&after) {
@@ -311,9 +313,21 @@ fn check_transactions(mut log: TestLog) {
     }
     assert_eq!(describe_transactions(&replay_transactions(&log)), after, "the next coordinator has another state");
 
-    step_transactions(&mut transactions, &mut log, CLEANUP_MS, TxnCoordinatorShard::tick);
+    run_transaction_timers(&mut transactions, &mut log, CLEANUP_MS);
     let after = describe_transactions(&transactions);
     assert_eq!(describe_transactions(&replay_transactions(&log)), after, "the next coordinator has other ids");
+}
+
+/// Ticks at `start`, and then at each deadline that follows shortly. One tick is not enough: it aborts an expired
+/// transaction, but if none of its partitions needs a marker, only the next tick completes it.
+fn run_transaction_timers(transactions: &mut TxnCoordinatorShard, log: &mut TestLog, start: u64) {
+    let mut now = start;
+    for _ in 0..MAX_STEPS {
+        step_transactions(transactions, log, now, TxnCoordinatorShard::tick);
+        let Some(next) = transactions.next_deadline().filter(|next| next.0 < start + FOLLOW_UP_MS) else { return };
+        now = now.max(next.0);
+    }
+    panic!("the ticks left overdue work");
 }
 
 fn replay_transactions(log: &TestLog) -> TxnCoordinatorShard {
