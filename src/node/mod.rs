@@ -370,16 +370,19 @@ async fn open_data_directory(world: &World, config: &NodeConfig) -> Result<(), S
 /// Stopping a node does not wait for all of its workers, because a disk call may hang. Only the end of the process
 /// shows that none of them can still change a file.
 async fn lock_data_directory(world: &World, path: &Path) -> Result<(), StartError> {
+    let unusable = |cause| StartError::DataDirectory { path: path.to_owned(), cause };
+    world.disk.create_dir(path).map_err(unusable)?;
+
     let deadline = Instant::now() + LOCK_TIMEOUT;
     let mut has_logged = false;
     loop {
-        match world.disk.create_dir(path).and_then(|()| world.disk.lock(&path.join(LOCK_FILE))) {
+        match world.disk.lock(&path.join(LOCK_FILE)) {
             Ok(lock) => {
                 std::mem::forget(lock);
                 return Ok(());
             }
             Err(cause) if cause.kind() == io::ErrorKind::WouldBlock => {}
-            Err(cause) => return Err(StartError::DataDirectory { path: path.to_owned(), cause }),
+            Err(cause) => return Err(unusable(cause)),
         }
         if Instant::now() >= deadline {
             return Err(StartError::InUse { path: path.to_owned() });
