@@ -270,7 +270,8 @@ impl EpochRebuilder {
         }
 
         // Compaction keeps the last batch of each epoch, so a gap before a batch belongs to that batch's epoch. A gap
-        // between two segments is damage. It stays with the earlier epoch, so that a follower's read reveals it.
+        // between two segments is damage. Unless the checkpoint has an entry in it, it stays with the earlier epoch, so
+        // that a follower's read reveals it.
         let gap_start = self.end.max(self.segment_base);
         let start = self.rebuilt.last().map_or(gap_start, |last| last.start.max(gap_start));
         self.rebuilt.begin(epoch, start);
@@ -279,10 +280,14 @@ impl EpochRebuilder {
 
     /// Returns the rebuilt epoch cache for a log that ends at `end`.
     pub(super) fn finish(mut self, end: Offset) -> EpochCache {
+        // A gap between the last batch and an empty last segment keeps its entries, like any other gap. Its offsets
+        // would otherwise go to an earlier epoch, and a follower that has those records would seem to diverge.
+        let last_gap = self.end..self.segment_base;
+
         // No batch has confirmed the remaining entries. One that starts exactly at the log end is an epoch without
         // records, which elections need. One that starts later would claim records that this log has lost.
         for entry in self.pending {
-            if entry.start == end {
+            if entry.start == end || (entry.start < end && last_gap.contains(&entry.start)) {
                 self.rebuilt.begin(entry.epoch, entry.start);
             }
         }

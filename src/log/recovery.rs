@@ -458,7 +458,7 @@ impl<'a> Recovery<'a> {
         }
         if let Some(entry) = entry {
             self.end = Some(entry.base_offset);
-        } else if let Err(defect) = self.check_base_offset(self.segments[index].base()) {
+        } else if let Err(defect) = self.check_base_offset(index) {
             return Ok(Some(defect));
         }
 
@@ -590,10 +590,13 @@ impl<'a> Recovery<'a> {
     }
 
     /// Checks that a segment starts where the previous segment ends. Above the recovery point, a gap means that a
-    /// segment was lost in a machine crash. Below it, a gap is damage, which the first read of those offsets reports.
-    fn check_base_offset(&mut self, base: Offset) -> Result<(), BatchDefect> {
+    /// segment was lost in a machine crash. Below it, a gap is damage. One before the first segment only raises the log
+    /// start offset, which the broker compares with its checkpoint.
+    fn check_base_offset(&mut self, index: usize) -> Result<(), BatchDefect> {
+        let base = self.segments[index].base();
         let end = *self.end.get_or_insert(base);
-        if base < end || (base > end && base > self.params.recovery_point) {
+        let may_keep_gap = base <= self.params.recovery_point && (index == 0 || self.on_damage == OnDamage::Keep);
+        if base < end || (base > end && !may_keep_gap) {
             return Err(offset_mismatch(base, end));
         }
         self.end = Some(base);

@@ -3,11 +3,11 @@
 use std::io::IoSlice;
 use std::path::Path;
 
-use super::{DIR, NOW, assigned_batch, contents, create_on_new_disk, file, open};
+use super::{DIR, NOW, assigned_batch, contents, create_on_new_disk, file, open, salvage};
 use crate::base::disk::Disk;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::tests::memory_disk::MemoryDisk;
-use crate::log::{LastShutdown, LogOptions};
+use crate::log::{LastShutdown, Log, LogError, LogOptions};
 
 /// The offset and the epoch of each batch in a log without gaps.
 const BATCHES: [(i64, i32); 6] = [(0, 3), (1, 3), (2, 5), (3, 5), (4, 8), (5, 8)];
@@ -31,6 +31,17 @@ fn write_log(batches: &[(i64, i32)], start: i64) -> MemoryDisk {
 /// Opens the log from offset 0, and returns its epochs with their start offsets.
 fn recover_epochs(disk: &MemoryDisk, shutdown: LastShutdown, end: i64) -> Vec<(i32, i64)> {
     let (log, _, _) = open(disk, shutdown, end).unwrap();
+    list_epochs(&log, end)
+}
+
+/// Like [`recover_epochs`] after a crash, for a log with damage that only a partition's last copy may keep.
+fn salvage_epochs(disk: &MemoryDisk, end: i64) -> Vec<(i32, i64)> {
+    let refused = open(disk, LastShutdown::Crash, end);
+    assert!(matches!(refused, Err(LogError::Corrupt { .. })), "recovery should report the damage");
+    list_epochs(&salvage(disk, LastShutdown::Crash, end).unwrap(), end)
+}
+
+fn list_epochs(log: &Log, end: i64) -> Vec<(i32, i64)> {
     assert_eq!((log.log_start(), log.log_end()), (Offset(0), Offset(end)));
     log.epochs().iter().map(|entry| (entry.epoch.0, entry.start.0)).collect()
 }
@@ -71,7 +82,17 @@ fn a_lost_segment_is_not_taken_for_a_gap_if_the_epoch_file_is_lost_too() {
     for name in ["00000000000000000003.log", "leader-epoch-checkpoint"] {
         disk.remove_file(&Path::new(DIR).join(name)).unwrap();
     }
-    assert_eq!(recover_epochs(&disk, LastShutdown::Crash, 8), [(3, 0), (8, 6)]);
+    assert_eq!(salvage_epochs(&disk, 8), [(3, 0), (8, 6)]);
+}
+
+#[test]
+fn the_lost_end_of_the_last_closed_segment_keeps_its_stored_epochs() {
+    for remaining_batches in [0, 1] {
+        let disk = write_log(&BATCHES, 0);
+        let length = remaining_batches * assigned_batch(3, 5).size() as u64;
+        file(&disk, "00000000000000000003.log").set_len(length).unwrap();
+        assert_eq!(salvage_epochs(&disk, 6), [(3, 0), (5, 2), (8, 4), (9, 6)], "{remaining_batches} batches remain");
+    }
 }
 
 #[test]
