@@ -140,11 +140,6 @@ impl Partition {
         Ok((deleted, delay))
     }
 
-    /// Returns the topic's `file.delete.delay.ms`.
-    pub(crate) fn delete_delay(&self) -> Duration {
-        Duration::from_millis(self.lock().settings.cleanup.delete_delay_ms)
-    }
-
     /// Returns whether the log has been idle for long but has unflushed data, which keeps its files open.
     pub fn is_idle_and_unflushed(&self) -> bool {
         let state = self.lock();

@@ -54,8 +54,8 @@ impl CleanerSettings {
 struct AfterStep {
     /// The rest of the pass.
     job: Option<Job>,
-    /// The files that the step has replaced, with the delay before they may be deleted.
-    obsolete: Option<(DeletedFiles, Duration)>,
+    /// The files that the step has replaced.
+    obsolete: Option<DeletedFiles>,
 }
 
 /// The compaction of one log, between two steps.
@@ -95,18 +95,18 @@ impl CompactionQueue {
         self.schedule.enqueue(owner, log, range.dirty_ppm(), job);
     }
 
-    /// Runs steps until one replaces segments. Returns their files, with the delay before they may be deleted.
+    /// Runs steps until one replaces segments. Returns their files, which should be deleted at once.
     ///
-    /// The files do not wait for the end of their pass, because several long passes could fill the disk with them. They
-    /// are not needed after a crash: the `.swap` segment was durable before they were renamed (`swap.rs`).
-    pub(crate) async fn next(&mut self) -> Vec<(DeletedFiles, Duration)> {
+    /// The rest of the pass may need their space, and a read in progress keeps its file open. They are not needed after
+    /// a crash either: the `.swap` segment was durable before they were renamed (`swap.rs`).
+    pub(crate) async fn next(&mut self) -> DeletedFiles {
         loop {
             if let Some(current_step) = &mut self.current_step {
                 let (turn, elapsed, after) = current_step.await;
                 self.current_step = None;
                 self.schedule.end_step(turn, elapsed, after.job);
                 if let Some(obsolete) = after.obsolete {
-                    return vec![obsolete];
+                    return obsolete;
                 }
             }
             let Some((turn, job)) = self.schedule.begin_step() else { return std::future::pending().await };
@@ -196,7 +196,7 @@ async fn continue_pass(
     let mut obsolete = None;
     match outcome {
         Ok(StepOutcome::Progress { bytes, replaced }) => {
-            obsolete = replaced.map(|replaced| (replaced, partition.delete_delay()));
+            obsolete = replaced;
             sleep(Duration::from_secs_f64((bytes as f64 / bytes_per_second).min(MAX_PAUSE_SECONDS))).await;
         }
         Ok(StepOutcome::Finished) => {

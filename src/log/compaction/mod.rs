@@ -13,7 +13,8 @@
 //!
 //! 1. `key_scan.rs` finds the latest offset of every key in the dirty range, in bounded memory. If the map fills up,
 //!    the pass covers a shorter range and another pass follows.
-//! 2. `rewrite.rs` merges the retained records of small segments into one `.cleaned` file, with its indexes.
+//! 2. `rewrite.rs` merges the retained records of small segments into one `.cleaned` file, with its indexes. A
+//!    segment that keeps no record is merged with the next one of the pass, even if that is full.
 //! 3. `swap.rs` replaces the source segments with that file, through a `.swap` file that recovery can complete after a
 //!    crash. If the source segments have changed, the pass ends and records no progress.
 //!

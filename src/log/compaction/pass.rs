@@ -130,7 +130,7 @@ impl Compaction {
     }
 }
 
-/// A segment to compact, as it was when the pass started.
+/// A segment to compact, as it was when the pass started or when the pass swapped it in.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SourceSegment {
     pub base: Offset,
@@ -154,6 +154,12 @@ pub(super) struct ScanCursor {
 }
 
 impl SourceReader {
+    /// Replaces a source that has been read with the segment that the pass has swapped in for it.
+    pub(super) fn replace_source(&mut self, index: usize, output: SourceSegment) {
+        self.sources[index] = output;
+        self.open_file = None; // it may be the replaced file with the same name
+    }
+
     /// Starts scanning a source segment at `cursor`. Fails if the segment has been deleted since the pass started.
     pub(super) fn scan(&mut self, cursor: ScanCursor) -> Result<BatchScanner, LogError> {
         let source = self.sources[cursor.source];

@@ -26,6 +26,8 @@ pub(super) struct Rewrite {
     end: Offset,
     cursor: ScanCursor,
     group: Option<SegmentGroup>,
+    /// The end of the last finished group. A source below it is that group's output, which has no records.
+    finished_to: Offset,
     /// The base offset of the latest output segment. If the pass is aborted, that segment's files are deleted.
     unfinished: Option<Offset>,
     /// The producers for which a transactional batch has been read since their last marker.
@@ -41,6 +43,8 @@ struct SegmentGroup {
     buffer: Vec<Batch>,
     buffered_bytes: usize,
     written: u64,
+    /// Whether a record or a transaction marker has been retained.
+    has_records: bool,
     /// The source batch that was read last, if it was removed.
     last_removed: Option<Batch>,
 }
@@ -48,7 +52,16 @@ struct SegmentGroup {
 impl Rewrite {
     pub(super) fn new(keys: KeyScan, end: Offset) -> Self {
         let cursor = ScanCursor { source: 0, position: 0 };
-        Self { keys, end, cursor, group: None, unfinished: None, open_txns: BTreeSet::new(), expanded_bytes: 0 }
+        Self {
+            keys,
+            end,
+            cursor,
+            group: None,
+            finished_to: Offset(0),
+            unfinished: None,
+            open_txns: BTreeSet::new(),
+            expanded_bytes: 0,
+        }
     }
 
     pub(super) fn step(
@@ -67,13 +80,42 @@ impl Rewrite {
         };
         self.unfinished = Some(group.sources[0].base);
         let bytes = self.copy_batches(reader, input, options, &mut group)?;
-        let last = group.sources.last().expect("a segment group should not be empty").base;
-        let is_complete = reader.sources.get(self.cursor.source).is_none_or(|source| source.base > last);
+        let last = *group.sources.last().expect("a segment group should not be empty");
+        let is_complete = reader.sources.get(self.cursor.source).is_none_or(|source| source.base > last.base);
         if is_complete {
+            self.finished_to = last.next;
+            self.carry_over(reader, &group);
             return Ok(CompactionStep::Swap(Box::new(group.finish(reader, options, generation)?)));
         }
         self.group = Some(group);
         Ok(CompactionStep::More { bytes })
+    }
+
+    /// Makes the output of a finished group the next source if it has no records.
+    ///
+    /// A fetch reads only one segment. librdkafka takes a response without records for a sign that its fetch size is
+    /// too small, and reports an error after ten of them. So empty batches are merged with the records that follow.
+    /// They are still swapped in first, because copying those records may need the space that this frees.
+    fn carry_over(&mut self, reader: &mut SourceReader, group: &SegmentGroup) {
+        let first = &group.sources[0];
+        let Some(following) = reader.sources.get(self.cursor.source) else { return };
+        if group.has_records || !self.can_merge(first, following) {
+            return;
+        }
+        let output = SourceSegment {
+            base: first.base,
+            next: following.base,
+            size: group.written + group.buffered_bytes as u64,
+            has_aborted: group.segment.has_aborted(),
+        };
+        self.cursor.source -= 1;
+        reader.replace_source(self.cursor.source, output);
+    }
+
+    /// Returns whether `source` is part of this pass, and its offsets fit into the indexes of a segment that begins
+    /// with `first`. The indexes store them as 32-bit distances from the base.
+    fn can_merge(&self, first: &SourceSegment, source: &SourceSegment) -> bool {
+        source.base < self.end && source.next.0 - 1 - first.base.0 <= i64::from(i32::MAX)
     }
 
     /// Deletes the `.cleaned` files of the segment that was being written.
@@ -91,16 +133,16 @@ impl Rewrite {
         let rest = reader.sources.get(self.cursor.source..).unwrap_or_default();
         let Some(first) = rest.first().filter(|first| first.base < self.end) else { return Ok(None) };
 
-        // The retained size is not known yet, so the limits apply to the sources. The indexes store offsets as 32-bit
-        // distances from the base. The first source is always taken, or an oversized segment would stop the pass.
+        // The retained size is not known yet, so the limits apply to the sources. The first source that this pass has
+        // not read yet is always taken, or an oversized segment would stop the pass.
+        let first_unread = first.base.max(self.finished_to);
         let mut size = 0;
         let fits = |source: &&SourceSegment| {
             size += source.size;
-            let offsets_fit = source.next.0 - 1 - first.base.0 <= i64::from(i32::MAX);
             let index_bytes = size / options.effective_index_interval().max(1) * 12;
             let size_fits =
                 size <= u64::from(options.segment_bytes) && index_bytes <= u64::from(options.max_index_bytes);
-            source.base == first.base || (offsets_fit && size_fits && source.base < self.end)
+            source.base <= first_unread || (size_fits && self.can_merge(first, source))
         };
         let sources: Vec<SourceSegment> = rest.iter().take_while(fits).copied().collect();
 
@@ -115,6 +157,7 @@ impl Rewrite {
             buffer: Vec::new(),
             buffered_bytes: 0,
             written: 0,
+            has_records: false,
             last_removed: None,
         }))
     }
@@ -178,6 +221,8 @@ impl Rewrite {
             return Ok(Some(batch.clone()));
         }
         let retained = match header.attributes.is_control() {
+            // This empty batch was carried over. Filtering it again would repeat its effect on the open transactions.
+            _ if header.base_offset < self.finished_to => None,
             true => self.filter_marker(batch, input)?,
             false => self.filter_records(batch, input)?,
         };
@@ -297,6 +342,7 @@ fn is_last_of_producer(header: &BatchHeader, input: &CleanerInput) -> bool {
 
 impl SegmentGroup {
     fn push(&mut self, batch: Batch, reader: &SourceReader, options: &LogOptions) -> Result<(), LogError> {
+        self.has_records |= batch.header().count > 0;
         self.buffered_bytes += batch.size();
         self.buffer.push(batch);
         if self.buffered_bytes >= WRITE_BUFFER_BYTES { self.write(reader, options) } else { Ok(()) }

@@ -1,5 +1,7 @@
 //! Tests which records compaction retains, and that a crash during compaction loses none of them.
 
+mod merging;
+
 use std::path::Path;
 use std::sync::Arc;
 

@@ -6,9 +6,10 @@ use std::io::Write;
 use tempfile::NamedTempFile;
 
 use super::create_topic;
+use super::mirroring::topics::set_setting;
 use super::tools::{dump_compacted_log, dump_log, files, run, run_tool};
 use crate::cluster::Cluster;
-use crate::process::with_timeout;
+use crate::process::{poll_until, with_timeout};
 use crate::programs::is_missing;
 use crate::security::commands::shell;
 
@@ -138,6 +139,23 @@ fn verify_files(cluster: &Cluster, topic: &str) -> String {
     assert_eq!(checked.iter().sum::<usize>(), indexes.len(), "{report}");
     dump_log(&["--files", &[indexes, with_suffix(".snapshot")].concat().join(",")]);
     dump
+}
+
+#[test]
+fn librdkafka_reads_past_many_segments_whose_records_are_all_obsolete() {
+    if is_missing(&["kcat"]) {
+        return;
+    }
+    let cluster = Cluster::start(1, &["log.cleaner.backoff.ms=100"]);
+    let settings = [("cleanup.policy", "compact"), ("segment.bytes", "1048576"), ("min.compaction.lag.ms", "86400000")];
+    create_topic(&cluster.client(), "keyed", (1, 1), &settings);
+
+    // Each record fills a segment. They are compacted in one pass, because a second one would merge the remains anyway.
+    let value = "x".repeat(600_000);
+    produce(&cluster, "keyed", "none", &format!("key:{value}\n").repeat(20));
+    set_setting(&cluster, "keyed", "min.compaction.lag.ms", "0");
+    poll_until("the topic is compacted", || log_bytes(&cluster, "keyed"), |bytes| *bytes < 1_500_000);
+    assert_eq!(latest_values(&cluster, "keyed"), BTreeMap::from([("key".to_owned(), value)]));
 }
 
 mod java {
