@@ -12,7 +12,8 @@
 //! crc: 1c291ca3
 //! ```
 //!
-//! A manifest is written when its copy is created. Only its last user changes later.
+//! A manifest is written when its copy is created. Only its last user changes later. A copy from Kafka has the
+//! further line `import: pending`, until it is first opened.
 
 use std::fmt;
 use std::path::Path;
@@ -24,6 +25,7 @@ use crate::base::ids::{BootstrapId, BrokerEpoch, LeaderEpoch, LogState, NodeId, 
 
 pub(crate) const MANIFEST_FILE: &str = "partition.metadata";
 const KAFKA_PREFIX: &str = "version: 0\ntopic_id: ";
+const IMPORT_PENDING: &str = "import: pending\n";
 
 /// Identifies one copy of a replica's log among those that a broker has created. A later copy has a greater value. A
 /// log keeps its generation when it moves to another disk.
@@ -68,6 +70,8 @@ pub struct Manifest {
     pub state: LogState,
     /// The bootstrap of the cluster that last had the copy as a replica.
     pub last_user: Option<BootstrapId>,
+    /// Whether the segments are still as Kafka has written them, and may therefore have gaps between them.
+    pub is_import_pending: bool,
 }
 
 /// The contents of a directory's `partition.metadata`.
@@ -83,9 +87,16 @@ pub enum FoundManifest {
 impl Manifest {
     /// Returns the manifest for a copy of which nothing is known but its partition.
     pub fn unknown(topic: TopicId, partition: PartitionIndex) -> Self {
-        let generation = Generation::UNKNOWN;
-        let state = LogState::Truncated;
-        Self { topic, partition, generation, node: NodeId(-1), leader_epoch: LeaderEpoch(-1), state, last_user: None }
+        Self {
+            topic,
+            partition,
+            generation: Generation::UNKNOWN,
+            node: NodeId(-1),
+            leader_epoch: LeaderEpoch(-1),
+            state: LogState::Truncated,
+            last_user: None,
+            is_import_pending: false,
+        }
     }
 
     /// Returns the last user, unless that is the cluster with the bootstrap `own`.
@@ -94,13 +105,14 @@ impl Manifest {
     }
 
     pub(super) fn encode(&self) -> String {
-        let Self { topic, partition, generation, node, leader_epoch, state, last_user } = self;
+        let Self { topic, partition, generation, node, leader_epoch, state, last_user, is_import_pending } = self;
         let mut body = format!(
             "{KAFKA_PREFIX}{topic}\npartition: {partition}\ngeneration: {generation}\n\
              created: node {node}, leader epoch {leader_epoch}, {}\n",
             state.name()
         );
         body.extend(last_user.map(|bootstrap| format!("used by: {bootstrap}\n")));
+        body.extend(is_import_pending.then_some(IMPORT_PENDING));
         format!("{body}crc: {:08x}\n", crc32c::crc32c(body.as_bytes()))
     }
 
@@ -114,7 +126,8 @@ impl Manifest {
         let leader_epoch = LeaderEpoch(created.next()?.strip_prefix("leader epoch ")?.parse().ok()?);
         let state = LogState::named(created.next()?)?;
         let last_user = lines.next()?.strip_prefix("used by: ").and_then(|bootstrap| bootstrap.parse().ok());
-        let manifest = Self { topic, partition, generation, node, leader_epoch, state, last_user };
+        let is_import_pending = text.contains(IMPORT_PENDING);
+        let manifest = Self { topic, partition, generation, node, leader_epoch, state, last_user, is_import_pending };
         // Encoding it again verifies the checksum.
         (manifest.encode() == text).then_some(manifest)
     }
@@ -156,7 +169,8 @@ mod tests {
         let generation = Generation { run: BrokerEpoch(41), sequence: 7 };
         let unknown = Manifest::unknown(topic, PartitionIndex(3));
         assert_eq!(read(unknown.encode().as_bytes()), FoundManifest::Valid(unknown));
-        let manifest = Manifest { generation, last_user: Some(BootstrapId(Uuid([8; 16]))), ..unknown };
+        let last_user = Some(BootstrapId(Uuid([8; 16])));
+        let manifest = Manifest { generation, last_user, is_import_pending: true, ..unknown };
         let text = manifest.encode().into_bytes();
         assert_eq!(read(&text), FoundManifest::Valid(manifest));
         assert_eq!(read(format!("{KAFKA_PREFIX}{topic}").as_bytes()), FoundManifest::TopicOnly(topic));

@@ -112,6 +112,7 @@ pub use log_dir::{DirMeta, PartitionDirEntry};
 mod closed_logs;
 pub(crate) use closed_logs::Occupant;
 
+mod import;
 mod inspection;
 pub(crate) use inspection::EndEstimate;
 mod start_check;

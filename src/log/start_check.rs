@@ -80,7 +80,7 @@ fn read_epochs(disk: &dyn Disk, log: &Path) -> io::Result<Option<Vec<EpochStart>
     Ok(disk.read(&path)?.and_then(|bytes| parse_epochs(&path, &bytes).ok()))
 }
 
-fn scan_segment(disk: &dyn Disk, path: &Path) -> io::Result<BatchScanner> {
+pub(super) fn scan_segment(disk: &dyn Disk, path: &Path) -> io::Result<BatchScanner> {
     let file = disk.open(path, OpenMode::Read)?;
     let length = file.len()?;
     Ok(BatchScanner::new(file, 0, length))

@@ -1,14 +1,19 @@
 //! Tests of a log directory that was filled with copies of Kafka's partition directories.
 
 use std::fs;
+use std::ops::Range;
+use std::path::PathBuf;
 
 use bytes::Bytes;
-use dohle::base::ids::Offset;
-use dohle::metadata::Image;
+use dohle::base::ids::{LeaderEpoch, Offset};
+use dohle::metadata::configs::ConfigScope;
+use dohle::metadata::{Image, MetadataRecord};
 use dohle::record::Batch;
 use tempfile::TempDir;
 
-use super::node::{NAME, Node, PARTITION, Setup, TOPIC, image_of, lead_and_append, leaderless, topic_records};
+use super::node::{
+    NAME, Node, PARTITION, Setup, TOPIC, image_of, lead_and_append, leaderless, topic_records, with_records,
+};
 
 const RECORDS: usize = 5;
 
@@ -49,17 +54,44 @@ impl Migration {
 
     /// Makes the copy's only segment begin at `base`, as if Kafka had deleted an earlier one.
     fn remove_records_before(&self, base: i64) {
-        let copy = self.root.path().join(format!("a/{NAME}-0"));
-        let mut batches = Bytes::from(fs::read(copy.join("00000000000000000000.log")).unwrap());
-        for _ in 0..base {
-            Batch::split_from(&mut batches).unwrap();
-        }
-        for file in fs::read_dir(&copy).unwrap().map(Result::unwrap) {
+        self.split_into_segments(std::slice::from_ref(&(base..RECORDS as i64)));
+    }
+
+    /// Replaces the copy's only segment with one segment for each range of offsets.
+    fn split_into_segments(&self, segments: &[Range<i64>]) {
+        let batches = self.read_segment(0);
+        for file in fs::read_dir(self.segment_path(0).parent().unwrap()).unwrap().map(Result::unwrap) {
             if file.file_name().to_string_lossy().starts_with("00000000000000000000.") {
                 fs::remove_file(file.path()).unwrap();
             }
         }
-        fs::write(copy.join(format!("{base:020}.log")), batches).unwrap();
+        for offsets in segments {
+            let kept = batches.iter().filter(|batch| offsets.contains(&batch.header().base_offset.0));
+            let parts: Vec<&[u8]> = kept.flat_map(Batch::parts).map(|part| &part[..]).collect();
+            fs::write(self.segment_path(offsets.start), parts.concat()).unwrap();
+        }
+    }
+
+    fn segment_path(&self, base: i64) -> PathBuf {
+        self.root.path().join(format!("a/{NAME}-0/{base:020}.log"))
+    }
+
+    fn read_segment(&self, base: i64) -> Vec<Batch> {
+        let mut bytes = Bytes::from(fs::read(self.segment_path(base)).unwrap());
+        std::iter::from_fn(|| (!bytes.is_empty()).then(|| Batch::split_from(&mut bytes).unwrap())).collect()
+    }
+
+    /// Returns the offset and the record count of each batch in a segment.
+    fn list_batches(&self, base: i64) -> Vec<(i64, i32)> {
+        self.read_segment(base).iter().map(|batch| (batch.header().base_offset.0, batch.header().count)).collect()
+    }
+
+    /// Starts the node with metadata in which the topic has this cleanup policy.
+    fn start_with_policy(&self, policy: &'static str) -> Node {
+        let scope = ConfigScope::Topic(TOPIC);
+        let setting = MetadataRecord::ConfigSet { scope, key: "cleanup.policy".into(), value: policy.into() };
+        let image = with_records(&image_of(TOPIC, NAME, leaderless()), &[setting]);
+        Setup::new(self.root.path(), &["a"]).start(dohle::host::world(), &image)
     }
 
     fn copy_checkpoint(&self, start: i64) {
@@ -186,4 +218,103 @@ fn a_log_whose_first_records_are_in_kafkas_tiered_storage_has_no_confirmed_start
         assert_eq!([migration.report(), migration.report()], [expected; 2], "Kafka starts at {start}");
         assert_eq!(migration.adopt(), Offset(3), "Kafka starts at {start}");
     }
+}
+
+/// Returns a migration whose segments lack offset 1, which has an empty segment, and offset 3.
+fn copy_with_gaps() -> Migration {
+    let migration = Migration::new();
+    migration.copy_partition(0);
+    migration.split_into_segments(&[0..1, 1..1, 2..3, 4..5]);
+    migration
+}
+
+#[track_caller]
+fn assert_offline(node: &Node, expected: &str) {
+    let reason = format!("{:?}", node.partitions.offline_reason(TOPIC, PARTITION));
+    assert!(reason.contains(expected), "{reason}");
+    node.log_dirs.close_all();
+}
+
+#[test]
+fn gaps_between_kafkas_segments_are_closed_only_if_the_topic_is_compacted() {
+    let migration = copy_with_gaps();
+    assert_eq!(migration.report(), Some(0));
+    assert_offline(&migration.start_with_policy("delete"), "the records from offset 1 up to 2 are missing");
+    assert_eq!(migration.list_batches(0), [(0, 1)]);
+
+    let node = migration.start_with_policy("compact");
+    assert_eq!(node.replica(TOPIC).log_ends().end, Offset(RECORDS as i64));
+    assert_eq!(migration.list_batches(0), [(0, 1), (1, 0)]);
+    assert!(!migration.segment_path(1).exists(), "the empty segment should be removed");
+    assert_eq!(migration.list_batches(2), [(2, 1), (3, 0)]);
+}
+
+#[test]
+fn a_gap_at_the_start_gets_the_epoch_of_the_first_batch_if_kafka_has_lost_its_epoch_file() {
+    let migration = Migration::new();
+    migration.copy_partition(0);
+    migration.split_into_segments(&[0..0, 2..4, 4..5]);
+    fs::write(migration.segment_path(0).with_file_name("leader-epoch-checkpoint"), "0\n1\n7 5\n").unwrap();
+    migration.start_with_policy("compact");
+    assert_eq!(migration.read_segment(0)[0].header().leader_epoch, migration.read_segment(2)[0].header().leader_epoch);
+}
+
+#[test]
+fn kafkas_indexes_are_built_again() {
+    let migration = copy_with_gaps();
+    let indexes = ["index", "timeindex"].map(|extension| migration.segment_path(0).with_extension(extension));
+    indexes.iter().for_each(|index| fs::write(index, [1; 24]).unwrap());
+    migration.start_with_policy("compact").replica(TOPIC);
+    assert!(indexes.iter().all(|index| fs::read(index).unwrap() != [1; 24]));
+}
+
+#[test]
+fn a_copy_with_an_invalid_batch_is_refused_unchanged() {
+    let cuts = [30, 70].map(|length| (length, 0));
+    let wrong_checksum = (usize::MAX, 1);
+    for base in [0, 4] {
+        for (length, flipped_bits) in cuts.into_iter().chain([wrong_checksum]) {
+            let migration = copy_with_gaps();
+            let mut bytes = fs::read(migration.segment_path(base)).unwrap();
+            bytes.truncate(length);
+            *bytes.last_mut().unwrap() ^= flipped_bits;
+            fs::write(migration.segment_path(base), &bytes).unwrap();
+
+            assert_offline(&migration.start_with_policy("compact"), "If a copy lacks records");
+            assert_eq!(fs::read(migration.segment_path(base)).unwrap(), bytes);
+            assert!(migration.segment_path(1).exists(), "an empty file may show what else was not copied");
+        }
+    }
+}
+
+#[test]
+fn a_second_copy_from_kafka_does_not_inherit_the_end_of_the_first() {
+    let migration = copy_with_gaps();
+    let node = migration.start_with_policy("compact");
+    lead_and_append(&node.replica(TOPIC), 1, RECORDS);
+    node.log_dirs.close_all();
+
+    fs::remove_dir_all(migration.segment_path(0).parent().unwrap()).unwrap();
+    migration.copy_partition(0);
+    let node = migration.start_with_policy("compact");
+    assert_eq!(node.replica(TOPIC).log_ends().end, Offset(RECORDS as i64));
+}
+
+#[test]
+fn a_copy_over_a_log_that_has_newer_segments_is_refused() {
+    let migration = Migration::new();
+    migration.copy_partition(0);
+    let mut newer = migration.read_segment(0).remove(0);
+    newer.assign(Offset(10), LeaderEpoch(1));
+    fs::write(migration.segment_path(10), newer.parts().map(|part| &part[..]).concat()).unwrap();
+    assert_offline(&migration.start_with_policy("compact"), "newer batches than its leader-epoch-checkpoint");
+}
+
+#[test]
+fn a_segment_that_is_lost_after_the_import_is_damage() {
+    let migration = copy_with_gaps();
+    migration.start_with_policy("compact").log_dirs.close_all();
+    fs::remove_file(migration.segment_path(2)).unwrap();
+    fs::remove_file(migration.root.path().join("a/checkpoint")).unwrap();
+    assert_offline(&migration.start_with_policy("compact"), "start at offset 2, found offset 4");
 }

@@ -117,16 +117,20 @@ impl LogDirs {
     }
 
     fn open_existing(&self, id: CopyId, entry: &Entry, request: &OpenRequest<'_>) -> Result<Arc<Partition>, OpenError> {
-        let partition =
-            self.check_room_for_tail(entry).and_then(|()| self.recover(entry, request)).map_err(|error| {
-                let bytes = self.dirs[entry.disk].files.size_of(&self.locate(entry).path).ok();
-                self.catalog().update(id, |entry| {
-                    (entry.user, entry.bytes) = (User::None, bytes.or(Some(0)));
-                    entry.is_damaged = !error.is_retriable();
-                    entry.unsaved_tail_bytes = error.unsaved_tail_bytes();
-                });
-                self.describe(entry, request, &error)
-            })?;
+        let open = || {
+            self.check_room_for_tail(entry)?;
+            self.finish_import(id, entry, request)?;
+            self.recover(entry, request)
+        };
+        let partition = open().map_err(|error| {
+            let bytes = self.dirs[entry.disk].files.size_of(&self.locate(entry).path).ok();
+            self.catalog().update(id, |entry| {
+                (entry.user, entry.bytes) = (User::None, bytes.or(Some(0)));
+                entry.is_damaged = !error.is_retriable();
+                entry.unsaved_tail_bytes = error.unsaved_tail_bytes();
+            });
+            self.describe(entry, request, &error)
+        })?;
 
         // The log is written to from now on, so it needs a crash recovery unless it is closed again. If it ends below
         // its saved high watermark, it has lost committed records, and an election must know that.
@@ -159,6 +163,25 @@ impl LogDirs {
             Some(bytes) => Err(dir.tail_error(bytes)),
             None => Ok(()),
         }
+    }
+
+    /// Prepares a log that was copied from Kafka. That closes the gaps between its segments, so it must happen only
+    /// once, or a segment that is lost later would go unnoticed.
+    fn finish_import(&self, id: CopyId, entry: &Entry, request: &OpenRequest<'_>) -> Result<(), LogError> {
+        if !entry.manifest.is_import_pending {
+            return Ok(());
+        }
+        let dir = &self.dirs[entry.disk];
+        let path = self.locate(entry).path;
+        let is_compacted = request.settings.cleanup.compact.is_some();
+        let closed_gaps = dir.retry_with_spare(|| dir.files.import(&path, entry.offsets.log_start, is_compacted))?;
+
+        let manifest = Manifest { is_import_pending: false, ..entry.manifest };
+        dir.retry_with_spare(|| manifest.write(&*dir.gate, &path))?;
+        self.catalog().update(id, |entry| entry.manifest = manifest);
+        let path = path.display();
+        info!(event = "partition.imported", %path, closed_gaps, "took over a log from Kafka");
+        Ok(())
     }
 
     /// Opens a log. A damaged one is opened only if it is the last copy. Any other is better copied from a leader,
@@ -275,6 +298,7 @@ impl LogDirs {
             leader_epoch: request.assigned.state.leader_epoch,
             state,
             last_user: Some(self.bootstrap),
+            is_import_pending: false,
         };
         let entry =
             Entry { user: User::Opener, ..Entry::new(manifest, Arc::clone(&request.topic.name), disk, Place::Top) };

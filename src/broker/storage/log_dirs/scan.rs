@@ -226,6 +226,12 @@ impl FoundLog {
         self.valid_manifest().is_none_or(|manifest| manifest.generation == Generation::UNKNOWN)
     }
 
+    /// Returns whether Kafka's files have arrived since the last start. Dohle writes the manifest of a foreign log
+    /// atomically, so if Kafka's is back, the line `entry` describes an older copy.
+    fn is_new_from_kafka(&self, entry: &Entry) -> bool {
+        matches!(self.manifest, FoundManifest::TopicOnly(_)) && entry.manifest.generation == Generation::UNKNOWN
+    }
+
     fn has_identity_of(&self, entry: &Entry) -> bool {
         let identity = |manifest: Manifest| (manifest.topic, manifest.partition, manifest.generation);
         self.valid_manifest().map(identity) == Some(identity(entry.manifest))
@@ -311,23 +317,12 @@ impl Scan<'_> {
             && last_run.is_some_and(|run| run.epoch == manifest.generation.run);
         if !is_from_last_run {
             // Without the offsets, recovery would take deleted segments for the losses of a crash.
-            let (first_base, recovery_point) = files.segment_range(path)?.unwrap_or_default();
+            let (first_base, last_base) = files.segment_range(path)?.unwrap_or_default();
 
             // If the start offset cannot be recalled, `find_start` tries again and reports the failure.
             let is_own = manifest.generation != Generation::UNKNOWN;
             let recalled = if is_own { files.recall_start(path).unwrap_or_default() } else { None };
-            let log_start = recalled.unwrap_or(first_base);
-            let high_watermark = log_start;
-            let cleaned_to = log_start;
-            let txn_indexes = TxnIndexCount::UNKNOWN;
-            entry.offsets = SavedOffsets {
-                log_start,
-                recovery_point,
-                high_watermark,
-                cleaned_to,
-                txn_indexes,
-                ..SavedOffsets::default()
-            };
+            entry.offsets = assume_offsets(recalled.unwrap_or(first_base), last_base);
             entry.is_start_unknown = recalled.is_none();
             entry.distrust(LogState::Truncated);
         }
@@ -347,9 +342,7 @@ impl Scan<'_> {
 
     /// Gives a log the start offset that its files confirm, or marks its start offset as unknown.
     fn find_start(&self, found: &FoundLog, entry: &mut Entry) {
-        // Dohle writes the manifest of a foreign log atomically. If Kafka's is back, the line describes an older copy.
-        let is_new_copy =
-            matches!(found.manifest, FoundManifest::TopicOnly(_)) && entry.manifest.generation == Generation::UNKNOWN;
+        let is_new_copy = found.is_new_from_kafka(entry);
         let saved_start = if is_new_copy { Offset(0) } else { entry.offsets.log_start };
         let kafka_start = found.kafka_start.filter(|_| entry.is_start_unknown);
         let claimed = saved_start.max(kafka_start.unwrap_or_default());
@@ -397,6 +390,7 @@ impl Scan<'_> {
                 let path = found.log.path.display();
                 let topic_id = entry.manifest.topic;
                 entry.manifest.last_user = entry.origin.or(Some(found.disk_user));
+                entry.manifest.is_import_pending = found.is_new_from_kafka(&entry);
                 // After a failure, the next start matches the directory by its name again.
                 let error = entry.manifest.write(&*self.dirs[found.disk].gate, &found.log.path).err();
                 let error = error.map(|error| error.to_string());
@@ -404,10 +398,33 @@ impl Scan<'_> {
             }
         }
 
+        // No replica has used this copy from Kafka yet, so any other offsets in its line are those of an older copy. If
+        // the segments cannot be listed, none counts as flushed.
+        if entry.manifest.is_import_pending {
+            let segments = self.dirs[found.disk].files.segment_range(&found.log.path);
+            let (_, last_base) = segments.ok().flatten().unwrap_or_default();
+            let SavedOffsets { log_start, start, .. } = entry.offsets;
+            entry.offsets = SavedOffsets { start, ..assume_offsets(log_start, last_base) };
+            (entry.shutdown, entry.end, entry.bytes) = (LastShutdown::Crash, None, None);
+            entry.distrust(LogState::Truncated);
+        }
+
         // The line lacks the origin if the checkpoint was lost, or if an operator has moved a stray back.
         if entry.place == Place::Top {
             entry.origin = entry.origin.or(entry.manifest.other_user(self.meta.bootstrap));
         }
         self.catalog.insert(entry);
+    }
+}
+
+/// Returns the offsets of a log of which only the files are known. Its last segment may not have been flushed.
+fn assume_offsets(log_start: Offset, last_base: Offset) -> SavedOffsets {
+    SavedOffsets {
+        log_start,
+        recovery_point: last_base,
+        high_watermark: log_start,
+        cleaned_to: log_start,
+        txn_indexes: TxnIndexCount::UNKNOWN,
+        ..SavedOffsets::default()
     }
 }

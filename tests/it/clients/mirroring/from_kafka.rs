@@ -17,9 +17,9 @@ use tempfile::TempDir;
 use super::bad_source::check_stops;
 use super::link::Link;
 use super::topics::{
-    COMPACTED, ORDERS, TRIMMED, TRIMMED_START, append, assert_read_only, commit, fill_compacted, fill_orders,
-    fill_trimmed, read_commit, read_logs, topic_id, trim, wait_for_committed_orders, wait_for_copy, wait_for_logs,
-    wait_for_markers,
+    COMPACTED, ORDERS, SEGMENTED, TRIMMED, TRIMMED_START, append, assert_read_only, commit, fill_compacted,
+    fill_orders, fill_segmented, fill_trimmed, read_commit, read_logs, topic_id, trim, wait_for_committed_orders,
+    wait_for_copy, wait_for_logs, wait_for_markers,
 };
 use super::{SETTINGS, promote, promote_with, run, run_mirror, wait_for_status, wait_until_caught_up};
 use crate::clients::create_topic;
@@ -343,6 +343,7 @@ mod java {
         let mut kafka = start_kafka(NODES);
         fill_orders(&kafka, 3);
         fill_trimmed(&kafka, 3);
+        let kept_offsets = fill_segmented(&kafka, 3);
         commit(&kafka, GROUP, ORDERS, 7);
         let originals = [ORDERS, TRIMMED].map(|topic| (topic, read_logs(&kafka, topic)));
         (1..=NODES).for_each(|id| kafka.stop(id));
@@ -350,12 +351,16 @@ mod java {
         let copy_directories =
             |id, data: &Path| copy_partitions(&kafka.data_directory(id).join("log"), &data.join("log"));
         let dohle = Cluster::start_with(NODES, &["auto.create.topics.enable=false"], copy_directories);
-        let topics = [("__consumer_offsets", 3), ("__transaction_state", 1), (ORDERS, 2), (TRIMMED, 1)];
+        let topics = [("__consumer_offsets", 3), ("__transaction_state", 1), (ORDERS, 2), (TRIMMED, 1), (SEGMENTED, 1)];
         let is_complete = |strays: &Value| strays.as_array().is_some_and(|all| all.len() == NODES * topics.len());
         let strays = poll_until("all nodes report their strays", || json_at(dohle.admin(1), "stray list"), is_complete);
         for (topic, partitions) in topics {
             let stray = strays.as_array().unwrap().iter().find(|stray| stray["name"] == topic).unwrap();
-            let options = if topic == TRIMMED { " --config remote.storage.enable=false" } else { "" };
+            let options = match topic {
+                TRIMMED => " --config remote.storage.enable=false",
+                SEGMENTED => " --config cleanup.policy=compact --config min.compaction.lag.ms=86400000",
+                _ => "",
+            };
             let id = stray["topic_id"].as_str().unwrap();
             run(&dohle, &format!("stray adopt {id} --partitions {partitions}{options}")).ok();
         }
@@ -369,6 +374,11 @@ mod java {
                     && pairs.all(|(new, old)| new.start == old.start && new.batches.starts_with(&old.batches))
             });
         }
+        wait_for_logs(&dohle, SEGMENTED, "the records behind the gaps can be read", |logs| {
+            let has_record =
+                |offset: &i64| logs[0].batches.iter().any(|it| it.base_offset.0 == *offset && it.count == 1);
+            kept_offsets.iter().all(has_record)
+        });
         assert_eq!(read_commit(&dohle, GROUP, ORDERS, 0), 7);
         begin_with(&dohle.client(), "billing", ORDERS, "paid here").commit_transaction(TIMEOUT).unwrap();
         wait_for_committed_orders(&dohle, &["paid here"]);

@@ -29,6 +29,8 @@ use crate::process::{TIMEOUT, eventually, poll_until};
 pub(super) const ORDERS: &str = "orders";
 /// A compacted topic with gaps, a batch that has lost some of its records, a tombstone and an abort marker.
 pub(super) const COMPACTED: &str = "balances";
+/// A compacted topic with several segments, from whose ends the cleaner has removed batches.
+pub(super) const SEGMENTED: &str = "profiles";
 /// A topic whose records before [`TRIMMED_START`] have been deleted.
 pub(super) const TRIMMED: &str = "clicks";
 pub(super) const TRIMMED_START: i64 = 150;
@@ -119,6 +121,24 @@ pub(super) fn fill_compacted(cluster: &Cluster) {
     set_setting(cluster, COMPACTED, "min.compaction.lag.ms", "0");
     wait_for_logs(cluster, COMPACTED, "the topic is compacted", |logs| logs[0].count_records() < 20);
     set_setting(cluster, COMPACTED, "min.compaction.lag.ms", ONE_DAY_MS);
+}
+
+/// Creates and fills [`SEGMENTED`], and returns the offsets of the records that no compaction removes.
+pub(super) fn fill_segmented(cluster: &Cluster, replicas: i32) -> Vec<i64> {
+    const SEGMENTS: i64 = 5;
+
+    // A segment holds one pair of batches. The first fills more than half of it, so no two segments are ever merged.
+    let settings =
+        [("cleanup.policy", "compact"), ("internal.segment.bytes", "1024"), ("min.cleanable.dirty.ratio", "0")];
+    create_topic(&cluster.client(), SEGMENTED, (1, replicas), &settings);
+    for segment in 0..SEGMENTS {
+        append_batch(cluster, SEGMENTED, &keyed_batch(now(), &segment.to_string(), Some(&[0; 600])));
+        append_batch(cluster, SEGMENTED, &keyed_batch(now(), "overwritten", Some(&[0; 100])));
+    }
+
+    // The overwritten key stays in the last closed segment and in the active one.
+    wait_for_logs(cluster, SEGMENTED, "the topic is compacted", |logs| logs[0].count_records() == SEGMENTS + 2);
+    (0..SEGMENTS).map(|segment| 2 * segment).collect()
 }
 
 fn keyed_batch(time: WallMillis, key: &str, value: Option<&[u8]>) -> Bytes {

@@ -1,0 +1,164 @@
+//! Prepares the segments of a log that was copied from Kafka, before Dohle first opens it.
+//!
+//! The formats are the same, but Kafka's cleaner leaves two things that Dohle would take for damage:
+//!
+//! - It can remove the last batches of a segment. Each of Dohle's segments ends where the next one begins, so that a
+//!   lost or shortened file is noticed. Such a gap is closed with an empty batch.
+//! - Before the fix of KAFKA-806, an index entry could have the offset of a batch's last remaining record, and not the
+//!   batch's own last offset. The indexes are deleted, and recovery builds them again.
+//!
+//! Every step can be repeated after a crash. Only an empty batch that a power loss has torn makes the next attempt
+//! fail, because it looks like the end of a file that was copied in part.
+
+use std::io::{self, IoSlice};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use super::closed_logs::list_segments;
+use super::inspection::read_epochs;
+use super::log_dir::LogDir;
+use super::segment::dir::{FileKind, SegmentDir};
+use super::segment::scan::{BatchDefect, BatchScanner};
+use super::start_check::scan_segment;
+use super::{LogError, MAX_BASE_OFFSET};
+use crate::base::disk::{Disk, OpenMode};
+use crate::base::ids::{LeaderEpoch, Offset};
+use crate::record::{Batch, BatchHeader};
+
+/// The base offset and the path of a segment.
+type SegmentFile = (Offset, PathBuf);
+
+/// The offsets between the last batch of a segment and the start of the next segment.
+struct Gap {
+    offsets: Range<Offset>,
+    segment: PathBuf,
+    /// The position after the segment's last batch.
+    position: u64,
+    /// The leader epoch of the gap's last offset.
+    epoch: LeaderEpoch,
+}
+
+impl LogDir {
+    /// Durably prepares a closed log, and returns the number of gaps that it had. Reads all of its batches.
+    ///
+    /// Changes nothing and fails if a batch is invalid, or if the log has a gap and `is_compacted` is not set.
+    pub(crate) fn import(&self, log: &Path, log_start: Offset, is_compacted: bool) -> Result<usize, LogError> {
+        let disk = &*self.disk;
+        let (segments, empty_segments) = select_segments(disk, log, log_start).map_err(LogError::io(log))?;
+
+        // Without compaction, a gap means that a file was left out or cut short.
+        let gaps = find_gaps(disk, log, &segments)?;
+        if let Some(Gap { offsets, .. }) = gaps.first().filter(|_| !is_compacted) {
+            let problem = format!("the records from offset {} up to {} are missing", offsets.start, offsets.end);
+            return Err(describe_refusal(log, 0, &problem));
+        }
+
+        // An empty segment must not return once the one before it has a batch with its offsets.
+        let dir = SegmentDir::new(self.disk.clone(), log);
+        for base in empty_segments {
+            dir.remove(base, FileKind::Log)?; // recovery deletes its indexes
+        }
+        dir.sync()?;
+        for gap in &gaps {
+            close_gap(disk, gap).map_err(LogError::io(&gap.segment))?;
+        }
+
+        // Every segment is synced, because an earlier attempt may have closed its gap without a sync.
+        for (base, path) in &segments {
+            disk.open(path, OpenMode::Read).and_then(|file| file.sync_data()).map_err(LogError::io(path))?;
+            dir.remove(*base, FileKind::OffsetIndex)?;
+            dir.remove(*base, FileKind::TimeIndex)?;
+        }
+        dir.sync()?;
+        Ok(gaps.len())
+    }
+}
+
+/// Returns the segments to keep, and the base offsets of the empty ones between them. Leaves out the segments below
+/// the log start, which recovery deletes.
+///
+/// An empty segment would become a fetch response without records, and librdkafka reports an error after ten of those.
+/// The first and the last segment always stay, because they give the bounds of the log.
+fn select_segments(disk: &dyn Disk, log: &Path, log_start: Offset) -> io::Result<(Vec<SegmentFile>, Vec<Offset>)> {
+    let all = list_segments(disk, log)?;
+    let first = all.iter().rposition(|(base, _)| *base <= log_start).unwrap_or(0);
+    let mut kept = Vec::new();
+    let mut empty = Vec::new();
+    for (index, (base, path)) in all.iter().enumerate().skip(first) {
+        let is_inner = first < index && index + 1 < all.len();
+        if is_inner && disk.open(path, OpenMode::Read)?.len()? == 0 {
+            empty.push(*base);
+        } else {
+            kept.push((*base, path.clone()));
+        }
+    }
+    Ok((kept, empty))
+}
+
+/// Verifies every batch, and returns the gaps between the segments.
+///
+/// Kafka was stopped cleanly, so even an invalid end of the last segment shows a bad copy. Recovery would take it for
+/// an incomplete write, and truncate it.
+fn find_gaps(disk: &dyn Disk, log: &Path, segments: &[SegmentFile]) -> Result<Vec<Gap>, LogError> {
+    let epochs = read_epochs(disk, log).map_err(LogError::io(log))?;
+    let mut last_batch_epoch = None;
+    let mut gaps = Vec::new();
+    for (index, (base, path)) in segments.iter().enumerate() {
+        let following = segments.get(index + 1);
+        let limit = following.map_or(Offset(MAX_BASE_OFFSET), |(next, _)| *next);
+        let mut scan = scan_segment(disk, path).map_err(LogError::io(path))?;
+        let mut end = *base;
+        while let Some(header) = read_valid_header(&mut scan, end..limit).map_err(LogError::io(path))? {
+            let header = header.map_err(|defect| describe_refusal(path, scan.position(), &defect.to_string()))?;
+            end = header.next_offset();
+            last_batch_epoch = Some(header.leader_epoch);
+            scan.skip(&header);
+        }
+        let Some((next, next_path)) = following.filter(|(next, _)| end < *next) else { continue };
+
+        // The epoch file may begin after the gap. If no batch precedes it either, it goes to the epoch that follows.
+        let listed = epochs.iter().rfind(|entry| entry.start < *next).map(|entry| entry.epoch);
+        let epoch = match listed.max(last_batch_epoch) {
+            Some(epoch) => epoch,
+            None => read_first_epoch(disk, next_path).map_err(LogError::io(next_path))?.unwrap_or(LeaderEpoch(0)),
+        };
+        gaps.push(Gap { offsets: end..*next, segment: path.clone(), position: scan.position(), epoch });
+    }
+
+    // A copy over a log that Dohle has used restores Kafka's last segment, and so leaves a gap before the newer ones.
+    // It also restores Kafka's epoch file, which lacks the epochs in which Dohle has written those.
+    if epochs.last().is_some_and(|last| Some(last.epoch) < last_batch_epoch) {
+        return Err(describe_refusal(log, 0, "the directory has newer batches than its leader-epoch-checkpoint"));
+    }
+    Ok(gaps)
+}
+
+/// Like [`BatchScanner::ordered_header`], but also verifies the batch's checksum.
+fn read_valid_header(
+    scan: &mut BatchScanner,
+    offsets: Range<Offset>,
+) -> io::Result<Option<Result<BatchHeader, BatchDefect>>> {
+    match scan.ordered_header(offsets)? {
+        Some(Ok(header)) => Ok(Some(scan.verify(&header)?.map(|()| header))),
+        other => Ok(other),
+    }
+}
+
+fn read_first_epoch(disk: &dyn Disk, path: &Path) -> io::Result<Option<LeaderEpoch>> {
+    let first = scan_segment(disk, path)?.header()?;
+    Ok(first.and_then(Result::ok).map(|header| header.leader_epoch))
+}
+
+fn close_gap(disk: &dyn Disk, gap: &Gap) -> io::Result<()> {
+    let empty = Batch::empty_at(gap.offsets.end.plus(-1), gap.epoch);
+    let file = disk.open(&gap.segment, OpenMode::Write)?;
+    let written = file.write_at(&empty.parts().map(|part| IoSlice::new(part)), gap.position);
+
+    // A full disk can take a part of the batch, for which the next attempt would refuse the log.
+    written.inspect_err(|_| drop(file.set_len(gap.position)))
+}
+
+fn describe_refusal(path: &Path, position: u64, problem: &str) -> LogError {
+    let reason = format!("{problem}. See \"If a copy lacks records\" in docs/coming-from-kafka.md");
+    LogError::Corrupt { path: path.to_owned(), position, reason }
+}
