@@ -50,7 +50,7 @@ impl LogDir {
         let gaps = find_gaps(disk, log, &segments)?;
         if let Some(Gap { offsets, .. }) = gaps.first().filter(|_| !is_compacted) {
             let problem = format!("the records from offset {} up to {} are missing", offsets.start, offsets.end);
-            return Err(describe_refusal(log, 0, &problem));
+            return Err(bad_copy_error(log, 0, &problem));
         }
 
         // An empty segment must not return once the one before it has a batch with its offsets.
@@ -109,7 +109,7 @@ fn find_gaps(disk: &dyn Disk, log: &Path, segments: &[SegmentFile]) -> Result<Ve
         let mut scan = scan_segment(disk, path).map_err(LogError::io(path))?;
         let mut end = *base;
         while let Some(header) = read_valid_header(&mut scan, end..limit).map_err(LogError::io(path))? {
-            let header = header.map_err(|defect| describe_refusal(path, scan.position(), &defect.to_string()))?;
+            let header = header.map_err(|defect| bad_copy_error(path, scan.position(), &defect.to_string()))?;
             end = header.next_offset();
             last_batch_epoch = Some(header.leader_epoch);
             scan.skip(&header);
@@ -128,7 +128,7 @@ fn find_gaps(disk: &dyn Disk, log: &Path, segments: &[SegmentFile]) -> Result<Ve
     // A copy over a log that Dohle has used restores Kafka's last segment, and so leaves a gap before the newer ones.
     // It also restores Kafka's epoch file, which lacks the epochs in which Dohle has written those.
     if epochs.last().is_some_and(|last| Some(last.epoch) < last_batch_epoch) {
-        return Err(describe_refusal(log, 0, "the directory has newer batches than its leader-epoch-checkpoint"));
+        return Err(bad_copy_error(log, 0, "the directory has newer batches than its leader-epoch-checkpoint"));
     }
     Ok(gaps)
 }
@@ -158,7 +158,7 @@ fn close_gap(disk: &dyn Disk, gap: &Gap) -> io::Result<()> {
     written.inspect_err(|_| drop(file.set_len(gap.position)))
 }
 
-fn describe_refusal(path: &Path, position: u64, problem: &str) -> LogError {
+fn bad_copy_error(path: &Path, position: u64, problem: &str) -> LogError {
     let reason = format!("{problem}. See \"If a copy lacks records\" in docs/coming-from-kafka.md");
     LogError::Corrupt { path: path.to_owned(), position, reason }
 }
