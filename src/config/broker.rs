@@ -203,7 +203,7 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             .doc("Bytes of records between two consecutive entries of a segment's index."),
         long("log.segment.delete.delay.ms", MINUTE)
             .at_least(0)
-            .doc("Delay before the files of a deleted segment are removed, so that reads in progress can finish."),
+            .doc("Delay before the files of a deleted segment are removed. It does not apply to compaction."),
         long("log.flush.interval.messages", LONG_MAX)
             .at_least(1)
             .doc("Number of records after which a partition is flushed to disk."),

@@ -63,7 +63,7 @@ pub(super) const KEYS: &[Key] = &scoped(
         long("file.delete.delay.ms", MINUTE)
             .at_least(0)
             .inherits(&[synonym("log.segment.delete.delay.ms")])
-            .doc("Delay before the files of a deleted segment are removed, so that reads in progress can finish."),
+            .doc("Delay before the files of a deleted segment are removed. It does not apply to compaction."),
         long("delete.retention.ms", DAY)
             .at_least(0)
             .inherits(&[synonym("log.cleaner.delete.retention.ms")])

@@ -18,12 +18,13 @@ use tracing::{debug, warn};
 
 use super::compaction_schedule::{CompactionSchedule, Turn};
 use super::log_dirs::DiskIndex;
+use super::maintenance::remove_obsolete;
 use crate::base::error::HintedError;
 use crate::base::executor::Worker;
 use crate::base::ids::{NodeId, Offset};
 use crate::broker::Broker;
 use crate::config::{ResolvedConfig, key};
-use crate::log::{Compaction, CompactionStep, DeletedFiles, DirtyRange};
+use crate::log::{Compaction, CompactionStep, DirtyRange};
 use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
 use crate::partition::Partition;
@@ -49,15 +50,6 @@ impl CleanerSettings {
     }
 }
 
-/// The result of a step. The default is a pass that has ended.
-#[derive(Default)]
-struct AfterStep {
-    /// The rest of the pass.
-    job: Option<Job>,
-    /// The files that the step has replaced.
-    obsolete: Option<DeletedFiles>,
-}
-
 /// The compaction of one log, between two steps.
 enum Job {
     /// `until` is the end of the range that was dirty when the log was queued.
@@ -77,7 +69,7 @@ pub(crate) struct CompactionQueue {
     disk: DiskIndex,
     worker: Arc<dyn Worker>,
     schedule: CompactionSchedule<Job>,
-    current_step: Option<BoxFuture<'static, (Turn, Duration, AfterStep)>>,
+    current_step: Option<BoxFuture<'static, (Turn, Duration, Option<Job>)>>,
 }
 
 impl CompactionQueue {
@@ -95,19 +87,13 @@ impl CompactionQueue {
         self.schedule.enqueue(owner, log, range.dirty_ppm(), job);
     }
 
-    /// Runs steps until one replaces segments. Returns their files, which should be deleted at once.
-    ///
-    /// The rest of the pass may need their space, and a read in progress keeps its file open. They are not needed after
-    /// a crash either: the `.swap` segment was durable before they were renamed (`swap.rs`).
-    pub(crate) async fn next(&mut self) -> DeletedFiles {
+    /// Runs the queued passes, and never returns. If the future is dropped, the next call continues its step.
+    pub(crate) async fn run(&mut self) {
         loop {
             if let Some(current_step) = &mut self.current_step {
-                let (turn, elapsed, after) = current_step.await;
+                let (turn, elapsed, rest) = current_step.await;
                 self.current_step = None;
-                self.schedule.end_step(turn, elapsed, after.job);
-                if let Some(obsolete) = after.obsolete {
-                    return obsolete;
-                }
+                self.schedule.end_step(turn, elapsed, rest);
             }
             let Some((turn, job)) = self.schedule.begin_step() else { return std::future::pending().await };
             let broker = self.broker.clone();
@@ -117,25 +103,26 @@ impl CompactionQueue {
     }
 }
 
-/// Runs one step of a job and measures it. The time includes the throttling pause, which delays the other passes too.
+/// Runs one step of a job, and returns its duration and the rest of the job. The duration includes the throttling
+/// pause, which delays the other passes too.
 async fn take_turn(
     broker: Broker,
     disk: DiskIndex,
     worker: Arc<dyn Worker>,
     turn: Turn,
     job: Job,
-) -> (Turn, Duration, AfterStep) {
+) -> (Turn, Duration, Option<Job>) {
     let disks = broker.storage().log_dirs.dirs().len();
     let settings = CleanerSettings::resolve(&broker.image(), broker.node(), broker.settings());
     let key_bytes = turn.key_bytes(settings.key_bytes / disks);
     let bytes_per_second = (settings.bytes_per_second / disks as f64).max(1.0);
 
     let started_at = Instant::now();
-    let after = match job {
+    let rest = match job {
         Job::Queued { partition, until } => begin_pass(broker.clone(), disk, worker, partition, until, key_bytes).await,
         Job::Started { partition, pass } => continue_pass(worker, partition, pass, bytes_per_second).await,
     };
-    (turn, started_at.elapsed(), after)
+    (turn, started_at.elapsed(), rest)
 }
 
 async fn begin_pass(
@@ -145,10 +132,8 @@ async fn begin_pass(
     partition: Weak<Partition>,
     until: Offset,
     key_bytes: usize,
-) -> AfterStep {
-    let Some(partition) = partition.upgrade().filter(|it| broker.has_partition(it)) else {
-        return AfterStep::default();
-    };
+) -> Option<Job> {
+    let partition = partition.upgrade().filter(|it| broker.has_partition(it))?;
     let started = {
         let partition = Arc::clone(&partition);
         let begin = move || {
@@ -174,11 +159,11 @@ async fn begin_pass(
         worker.call(begin).await
     };
     match started {
-        Ok(Some(pass)) => AfterStep { job: Some(Job::Started { partition, pass: Box::new(pass) }), obsolete: None },
-        Ok(None) => AfterStep::default(),
+        Ok(Some(pass)) => Some(Job::Started { partition, pass: Box::new(pass) }),
+        Ok(None) => None,
         Err(error) => {
             log_failure(&partition, &error);
-            AfterStep::default()
+            None
         }
     }
 }
@@ -188,15 +173,13 @@ async fn continue_pass(
     partition: Arc<Partition>,
     pass: Box<Compaction>,
     bytes_per_second: f64,
-) -> AfterStep {
+) -> Option<Job> {
     let (next_pass, outcome) = {
         let partition = Arc::clone(&partition);
         worker.call(move || step(&partition, pass)).await
     };
-    let mut obsolete = None;
     match outcome {
-        Ok(StepOutcome::Progress { bytes, replaced }) => {
-            obsolete = replaced;
+        Ok(StepOutcome::Progress { bytes }) => {
             sleep(Duration::from_secs_f64((bytes as f64 / bytes_per_second).min(MAX_PAUSE_SECONDS))).await;
         }
         Ok(StepOutcome::Finished) => {
@@ -206,8 +189,7 @@ async fn continue_pass(
         }
         Err(error) => log_failure(&partition, &error),
     }
-    let job = next_pass.map(|pass| Job::Started { partition, pass });
-    AfterStep { job, obsolete }
+    next_pass.map(|pass| Job::Started { partition, pass })
 }
 
 pub(super) fn log_failure(partition: &Partition, error: &dyn Display) {
@@ -224,7 +206,6 @@ const MAX_PAUSE_SECONDS: f64 = 60.0;
 enum StepOutcome {
     Progress {
         bytes: u64,
-        replaced: Option<DeletedFiles>,
     },
     /// The pass finished, or was aborted because the log changed. Log maintenance then checks the log again.
     Finished,
@@ -236,10 +217,15 @@ fn step(
     mut pass: Box<Compaction>,
 ) -> (Option<Box<Compaction>>, Result<StepOutcome, HintedError>) {
     let outcome = match partition.step_compaction(&mut pass) {
-        Ok(CompactionStep::More { bytes }) => Ok(StepOutcome::Progress { bytes, replaced: None }),
+        Ok(CompactionStep::More { bytes }) => Ok(StepOutcome::Progress { bytes }),
         Ok(CompactionStep::Swap(cleaned)) => match partition.swap_segments(*cleaned) {
             Ok(None) => return (None, Ok(StepOutcome::Finished)),
-            Ok(replaced) => Ok(StepOutcome::Progress { bytes: 0, replaced }),
+            Ok(Some(replaced)) => {
+                // The next step may need their space. A read in progress keeps its file open, and recovery needs only
+                // the `.swap` segment, which was durable before these files were renamed (`swap.rs`).
+                remove_obsolete(replaced);
+                Ok(StepOutcome::Progress { bytes: 0 })
+            }
             Err(error) => Err(error.to_string()),
         },
         Ok(CompactionStep::Done { cleaned_to }) => {

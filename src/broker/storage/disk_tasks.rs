@@ -179,7 +179,7 @@ async fn maintain_logs(broker: Broker, disk: DiskIndex) {
                 follow_ups.extend(start_follow_ups(&broker, &mut outcome));
                 maintenance.finish_round(outcome);
             }
-            obsolete = compactions.next() => maintenance.remove_later(vec![(obsolete, Duration::ZERO)]),
+            () = compactions.run() => {}
             Some(()) = OptionFuture::from(next_round.map(sleep_until)) => {
                 round = Some(maintenance.start_round(broker.clone()).boxed());
             }

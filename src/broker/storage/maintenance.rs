@@ -92,7 +92,7 @@ impl LogMaintenance {
         let worker = Arc::clone(&self.worker);
         async move {
             let job = move || {
-                removable.into_iter().for_each(remove);
+                removable.into_iter().for_each(remove_obsolete);
                 run_round(&broker, disk, due)
             };
             worker.call(job).await
@@ -111,7 +111,7 @@ impl LogMaintenance {
     }
 
     /// Schedules the deletion of files that are no longer part of a log. They are deleted after a delay.
-    pub(crate) fn remove_later(&mut self, obsolete: Vec<(DeletedFiles, Duration)>) {
+    fn remove_later(&mut self, obsolete: Vec<(DeletedFiles, Duration)>) {
         let now = Instant::now();
         for (obsolete, delay) in obsolete.into_iter().filter(|(obsolete, _)| !obsolete.is_empty()) {
             self.obsolete_count += 1;
@@ -151,7 +151,7 @@ impl LogMaintenance {
     }
 }
 
-fn remove(obsolete: DeletedFiles) {
+pub(super) fn remove_obsolete(obsolete: DeletedFiles) {
     if let Err(error) = obsolete.run() {
         warn!(
             event = "log.file_delete_failed",

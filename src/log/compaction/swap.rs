@@ -81,7 +81,7 @@ impl Log {
         })
     }
 
-    /// Replaces the source segments with the `.swap` segment, and returns the replaced files for later deletion.
+    /// Replaces the source segments with the `.swap` segment, and returns the replaced files for deletion.
     /// Cancels the swap and returns `None` if the source segments have changed.
     pub(crate) fn finish_swap(&mut self, cleaned: CleanedSegment) -> Result<Option<DeletedFiles>, LogError> {
         self.check_usable()?;

@@ -95,12 +95,7 @@ fn check_size_retention(cluster: &mut Cluster) {
 }
 
 fn check_compaction(cluster: &mut Cluster) -> BTreeMap<String, String> {
-    let settings = [
-        ("cleanup.policy", "compact"),
-        ("segment.bytes", "1048576"),
-        ("min.cleanable.dirty.ratio", "0.01"),
-        ("file.delete.delay.ms", "100"),
-    ];
+    let settings = [("cleanup.policy", "compact"), ("segment.bytes", "1048576"), ("min.cleanable.dirty.ratio", "0.01")];
     create_topic(&cluster.client(), "keyed", (1, 1), &settings);
     for codec in ["none", "lz4", "gzip"] {
         produce(cluster, "keyed", codec, &lines(RECORDS));
