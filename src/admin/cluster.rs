@@ -82,8 +82,9 @@ impl Cluster for ClusterService {
         let describe = move || {
             let found = surveyor.diagnose(&mut state).into_iter();
             let found: Vec<_> = found.filter_map(|it| findings::to_visible(it, &caller, &state.image)).collect();
+            let opening_logs = state.reports().map(|(_, report)| report.opening_logs).sum();
             let status = convert::cluster(&state.image, state.quorum, responder_id, offline);
-            ClusterStatus { findings: findings::to_messages(&found), ..status }
+            ClusterStatus { findings: findings::to_messages(&found), opening_logs, ..status }
         };
         let status = self.node.state()?.worker.call(describe).await;
         Ok(Response::new(ClusterStatus { security: Some(security), ..status }))

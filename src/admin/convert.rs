@@ -69,6 +69,7 @@ pub(super) fn cluster(
         strays: strays(image),
         security: None,
         findings: Vec::new(),
+        opening_logs: 0,
         displaced_leaders: count_displaced_leaders(image, |_| true),
         leaders_awaiting_moves: count_displaced_leaders(image, is_copying_to_preferred_leader),
     }

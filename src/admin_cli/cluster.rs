@@ -158,6 +158,9 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
     if status.partitions_awaiting_recovery > 0 {
         info.push(["  awaiting recovery".into(), status.partitions_awaiting_recovery.to_string()]);
     }
+    if status.opening_logs > 0 {
+        info.push(["logs being opened".into(), status.opening_logs.to_string()]);
+    }
     let findings: String = status.findings.iter().map(format_finding).collect();
     let gap = if findings.is_empty() { "" } else { "\n" };
     format!("{}\n{}{gap}{findings}", info.render(), format_nodes(&status.nodes))

@@ -16,10 +16,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the first reason why the cluster is unhealthy, or `None` if it is healthy.
 pub(super) fn find_problem(status: &ClusterStatus) -> Option<String> {
-    let finding = status.findings.iter().find(|finding| finding.blocks_wait);
-    let problem = finding.map(|finding| format!("{} [{}]", printable(&finding.sentence), finding.id));
+    if let Some(finding) = status.findings.iter().find(|finding| finding.blocks_wait) {
+        return Some(format!("{} [{}]", printable(&finding.sentence), finding.id));
+    }
+
     // A node that has just started may not have applied the metadata from which findings are derived.
-    problem.or_else(|| status.controller.is_none().then(|| "the node has not caught up on the metadata".to_owned()))
+    if status.controller.is_none() {
+        return Some("the node has not caught up on the metadata".to_owned());
+    }
+
+    // A new partition has a leader and a full ISR in the metadata, even while no replica can serve it yet. That is no
+    // finding, because it happens briefly whenever a topic is created.
+    (status.opening_logs > 0).then(|| format!("{} log(s) are still being opened", status.opening_logs))
 }
 
 /// Returns a problem description if fewer than `expected` brokers have joined the cluster.

@@ -173,6 +173,7 @@ fn formats_cluster_status() {
         cluster_id: "TWtVM09FVkJOVGN3TlRKRQ".into(),
         strays: Vec::new(),
         partitions_awaiting_recovery: 0,
+        opening_logs: 0,
         awaited_brokers: Vec::new(),
         displaced_leaders: 0,
         leaders_awaiting_moves: 0,

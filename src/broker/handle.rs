@@ -487,6 +487,10 @@ impl Broker {
     pub(crate) fn damaged_replicas(&self) -> usize {
         self.0.partitions.damaged_count()
     }
+
+    pub(crate) fn count_opening_logs(&self) -> usize {
+        self.0.partitions.count_opening_logs()
+    }
 }
 
 /// Returns the topics in which `command` creates partitions. `image` must include the command's result.

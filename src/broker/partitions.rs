@@ -172,6 +172,11 @@ impl Partitions {
         }
     }
 
+    /// Returns the number of logs that remain to be opened on all disks.
+    pub(crate) fn count_opening_logs(&self) -> usize {
+        self.queues.iter().map(DirectoryQueue::count_remaining_opens).sum()
+    }
+
     /// Offers the new logs that are waiting for a stalled disk to the other disks.
     pub(crate) fn bypass(&self, disk: DiskIndex) {
         let pending = self.queues[disk].pending_opens();
@@ -385,9 +390,13 @@ impl Partitions {
         self.queues[disk].delay(settled.delayed);
 
         let mut settings: BTreeMap<TopicId, SettingsCache> = BTreeMap::new();
-        let open =
-            |key: PartitionKey| Some((key, self.open(image, key, Some(disk), settings.entry(key.0).or_default())?));
-        Batch { opened: opens.into_iter().filter_map(open).collect(), released, has_discarded: settled.has_discarded }
+        let mut opened = Vec::new();
+        for (position, key) in opens.into_iter().enumerate() {
+            self.queues[disk].set_position(position);
+            let outcome = self.open(image, key, Some(disk), settings.entry(key.0).or_default());
+            opened.extend(outcome.map(|outcome| (key, outcome)));
+        }
+        Batch { opened, released, has_discarded: settled.has_discarded }
     }
 
     /// Registers the logs that a batch has opened as replicas. The metadata may have changed in the meantime.

@@ -43,8 +43,11 @@ pub(super) async fn describe(node: &JoinedNode) -> NodeReport {
 }
 
 fn describe_broker(broker: &Broker) -> NodeReport {
+    // This is read first, so that a log that fails to open in between is in at least one of the two counts.
+    let opening_logs = broker.count_opening_logs() as u64;
     let (offline_replicas, examples) = broker.sample_offline_replicas(MAX_OFFLINE_EXAMPLES);
     NodeReport {
+        opening_logs,
         disks: broker.disk_conditions().into_iter().map(describe_disk).collect(),
         offline_replicas: offline_replicas as u64,
         offline_examples: examples.into_iter().map(convert::offline_replica).collect(),

@@ -57,6 +57,8 @@ fn write_disks(broker: &Broker, out: &mut Exposition) {
         .value(disks.iter().filter(|disk| disk.is_stalled).count());
     out.gauge("dohle_damaged_replicas", "Replicas on this broker whose log is damaged.")
         .value(broker.damaged_replicas());
+    out.gauge("dohle_opening_logs", "Logs that this broker has yet to create, import or recover.")
+        .value(broker.count_opening_logs());
     let mut open_files = out.gauge("dohle_log_dir_open_files", "Files that are open in a log directory.");
     for disk in &disks {
         open_files.sample(&[("dir", &disk.path.display())], disk.stats.open_files);

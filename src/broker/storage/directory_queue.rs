@@ -67,6 +67,8 @@ struct Pending {
     opens: Turns,
     /// The logs that the running batch opens, if a batch is running.
     running: Option<BTreeSet<PartitionKey>>,
+    /// How many of those logs precede the one that the batch is opening, or has opened last.
+    position: usize,
     /// The partitions that could not be settled, and are tried again after the next checkpoint.
     delayed: BTreeSet<PartitionKey>,
 }
@@ -191,6 +193,21 @@ impl DirectoryQueue {
         self.0.borrow().opens.keys.len()
     }
 
+    /// Records that the running batch begins to open the log at `position` in its list.
+    pub fn set_position(&self, position: usize) {
+        self.0.send_if_modified(|pending| {
+            pending.position = position;
+            false // nobody waits for this
+        });
+    }
+
+    /// Returns the number of logs that remain to be opened. A batch's last log counts until the batch is installed.
+    pub fn count_remaining_opens(&self) -> usize {
+        let pending = self.0.borrow();
+        let in_batch = pending.running.iter().flatten().skip(pending.position).count();
+        pending.opens.keys.len() + in_batch
+    }
+
     /// Returns the logs that are waiting to be opened, or are being opened.
     pub fn pending_opens(&self) -> Vec<PartitionKey> {
         let pending = self.0.borrow();
@@ -235,6 +252,7 @@ impl DirectoryQueue {
             batch.settles = pending.settles.take(image, max_settles);
             batch.opens = pending.opens.take(image, OPENS_PER_BATCH);
             pending.running = Some(batch.opens.clone());
+            pending.position = 0;
         });
 
         // Rule 2. The holders keep their own turns, because settling a partition again does no harm. They are looked up
@@ -290,6 +308,23 @@ mod tests {
         queue.finish_batch();
         assert!(queue.wait_for_opens(&[SMALL]).now_or_never().is_some());
         assert!(queue.wait_for_opens(&[SMALL, LARGE]).now_or_never().is_none());
+    }
+
+    #[test]
+    fn the_remaining_opens_decrease_during_a_batch_and_reach_zero_only_at_its_end() {
+        let queue = DirectoryQueue::default();
+        keys(LARGE, OPENS_PER_BATCH as i32 + 2).for_each(|key| queue.push_open(key));
+        start_batch(&queue, &Image::default());
+        queue.set_position(OPENS_PER_BATCH - 1);
+        assert_eq!(queue.count_remaining_opens(), 3);
+        queue.finish_batch();
+
+        start_batch(&queue, &Image::default());
+        assert_eq!(queue.count_remaining_opens(), 2);
+        queue.set_position(1);
+        assert_eq!(queue.count_remaining_opens(), 1);
+        queue.finish_batch();
+        assert_eq!(queue.count_remaining_opens(), 0);
     }
 
     #[test]
