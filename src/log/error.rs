@@ -34,6 +34,9 @@ pub enum LogError {
     /// A batch has a valid checksum, so every replica has the same bytes, but its records cannot be decoded.
     #[error("cannot decode the batch at byte {position} of {}: {reason}", path.display())]
     Undecodable { path: PathBuf, position: u64, reason: String },
+    /// A directory that was copied from Kafka cannot be used. `section` is the heading of the advice in the guide.
+    #[error("failed to import {}: {reason}. See \"{section}\" in docs/coming-from-kafka.md", path.display())]
+    BadCopy { path: PathBuf, reason: String, section: &'static str },
     #[error("{}, line {line}: {reason}", path.display())]
     Malformed { path: PathBuf, line: usize, reason: &'static str },
     /// The text includes the hint, because most callers only log a `LogError`.

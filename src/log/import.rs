@@ -1,5 +1,8 @@
 //! Prepares the segments of a log that was copied from Kafka, before Dohle first opens it.
 //!
+//! Nothing in Kafka's files shows that all of them were copied. The operator therefore lists the segments on Kafka's
+//! side, in the file `segment-sizes` of each partition, and a copy that differs from its list is refused.
+//!
 //! The formats are the same, but Kafka's cleaner leaves two things that Dohle would take for damage:
 //!
 //! - It can remove the last batches of a segment. Each of Dohle's segments ends where the next one begins, so that a
@@ -10,6 +13,7 @@
 //! Every step can be repeated after a crash. Only an empty batch that a power loss has torn makes the next attempt
 //! fail, because it looks like the end of a file that was copied in part.
 
+use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -17,13 +21,16 @@ use std::path::{Path, PathBuf};
 use super::closed_logs::list_segments;
 use super::inspection::read_epochs;
 use super::log_dir::LogDir;
-use super::segment::dir::{FileKind, SegmentDir};
+use super::segment::dir::{FileKind, SegmentDir, parse_name, parse_start_file};
 use super::segment::scan::{BatchDefect, BatchScanner};
 use super::start_check::scan_segment;
 use super::{LogError, MAX_BASE_OFFSET};
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::record::{Batch, BatchHeader};
+use crate::record::{Batch, BatchHeader, HEADER_LEN};
+
+/// The list of Kafka's segments. Each line has a name and a size in bytes, as `stat -c '%n %s' *.log` prints them.
+const SIZES_FILE: &str = "segment-sizes";
 
 /// The base offset and the path of a segment.
 type SegmentFile = (Offset, PathBuf);
@@ -41,16 +48,18 @@ struct Gap {
 impl LogDir {
     /// Durably prepares a closed log, and returns the number of gaps that it had. Reads all of its batches.
     ///
-    /// Changes nothing and fails if a batch is invalid, or if the log has a gap and `is_compacted` is not set.
+    /// Changes nothing and fails if the segments differ from their list, if a batch is invalid, or if the log has a gap
+    /// and `is_compacted` is not set.
     pub(crate) fn import(&self, log: &Path, log_start: Offset, is_compacted: bool) -> Result<usize, LogError> {
         let disk = &*self.disk;
+        compare_with_list(disk, log)?;
         let (segments, empty_segments) = select_segments(disk, log, log_start).map_err(LogError::io(log))?;
 
-        // Without compaction, a gap means that a file was left out or cut short.
+        // Without compaction, a gap means that Kafka itself has lost records.
         let gaps = find_gaps(disk, log, &segments)?;
         if let Some(Gap { offsets, .. }) = gaps.first().filter(|_| !is_compacted) {
             let problem = format!("the records from offset {} up to {} are missing", offsets.start, offsets.end);
-            return Err(bad_copy_error(log, 0, &problem));
+            return Err(bad_copy_error(log, problem));
         }
 
         // An empty segment must not return once the one before it has a batch with its offsets.
@@ -72,6 +81,74 @@ impl LogDir {
         dir.sync()?;
         Ok(gaps.len())
     }
+
+    /// Durably records that a closed log may begin at `start`, although Kafka's files do not confirm that.
+    pub(crate) fn accept_start(&self, log: &Path, start: Offset) -> Result<(), LogError> {
+        let dir = SegmentDir::new(self.disk.clone(), log);
+        dir.create_start_file(start)?;
+        dir.sync()
+    }
+
+    /// Fails unless an adoption or the operator has accepted `start`. Deleted records could otherwise become readable.
+    pub(crate) fn check_start_is_accepted(&self, log: &Path, start: Offset) -> Result<(), LogError> {
+        let entries = self.disk.list(log).map_err(LogError::io(log))?;
+        if entries.iter().any(|entry| parse_start_file(entry) == Some(start)) {
+            return Ok(());
+        }
+        let reason = format!("Kafka's files do not confirm that the log starts at offset {start}");
+        Err(LogError::BadCopy { path: log.to_owned(), reason, section: "If a start offset is unknown" })
+    }
+}
+
+/// Fails unless the log has the segments that Kafka had, apart from the changes of an interrupted import.
+fn compare_with_list(disk: &dyn Disk, log: &Path) -> Result<(), LogError> {
+    let mut unseen = read_sizes(disk, log)?;
+    let first_base = unseen.keys().next().copied();
+    let last_base = unseen.keys().next_back().copied();
+
+    for (base, path) in list_segments(disk, log).map_err(LogError::io(log))? {
+        let Some(listed) = unseen.remove(&base) else {
+            return Err(bad_copy_error(&path, format!("{SIZES_FILE} does not list this segment")));
+        };
+        let size = disk.open(&path, OpenMode::Read).and_then(|file| file.len()).map_err(LogError::io(&path))?;
+
+        // An earlier attempt may have closed the gap after this segment. The scan verifies that batch like any other.
+        let has_one_empty_batch = Some(base) != last_base && size.checked_sub(listed) == Some(HEADER_LEN as u64);
+        if size != listed && !has_one_empty_batch {
+            let problem = format!("the segment has {size} bytes, but {SIZES_FILE} lists {listed}");
+            return Err(bad_copy_error(&path, problem));
+        }
+    }
+
+    // An earlier attempt may have removed the empty segments between the first and the last.
+    let is_needed = |base: Offset, size: u64| size > 0 || [first_base, last_base].contains(&Some(base));
+    match unseen.into_iter().find(|(base, size)| is_needed(*base, *size)) {
+        Some((base, _)) => Err(bad_copy_error(log, format!("the segment {:020}.log was not copied", base.0))),
+        None => Ok(()),
+    }
+}
+
+/// Returns the size of each of Kafka's segments, by its base offset.
+fn read_sizes(disk: &dyn Disk, log: &Path) -> Result<BTreeMap<Offset, u64>, LogError> {
+    let path = log.join(SIZES_FILE);
+    let bytes = disk.read(&path).map_err(LogError::io(&path))?.unwrap_or_default();
+
+    // Each of Kafka's logs has at least one segment.
+    if bytes.is_empty() {
+        let problem = format!("{SIZES_FILE} is missing or empty, so nothing shows that all segments were copied");
+        return Err(bad_copy_error(log, problem));
+    }
+    let parse = |(index, line): (usize, &str)| {
+        let problem = || format!("line {} does not have the name and the size of a segment", index + 1);
+        parse_size(line).ok_or_else(|| bad_copy_error(&path, problem()))
+    };
+    String::from_utf8_lossy(&bytes).lines().enumerate().map(parse).collect()
+}
+
+fn parse_size(line: &str) -> Option<(Offset, u64)> {
+    let (path, size) = line.rsplit_once(' ')?;
+    let (base, suffix) = parse_name(Path::new(path).file_name()?.to_str()?)?;
+    (suffix == "log").then_some((base, size.parse().ok()?))
 }
 
 /// Returns the segments to keep, and the base offsets of the empty ones between them. Leaves out the segments below
@@ -97,8 +174,8 @@ fn select_segments(disk: &dyn Disk, log: &Path, log_start: Offset) -> io::Result
 
 /// Verifies every batch, and returns the gaps between the segments.
 ///
-/// Kafka was stopped cleanly, so even an invalid end of the last segment shows a bad copy. Recovery would take it for
-/// an incomplete write, and truncate it.
+/// Kafka was stopped cleanly, so even an invalid end of the last segment shows damage. Recovery would take it for an
+/// incomplete write, and truncate it.
 fn find_gaps(disk: &dyn Disk, log: &Path, segments: &[SegmentFile]) -> Result<Vec<Gap>, LogError> {
     let epochs = read_epochs(disk, log).map_err(LogError::io(log))?;
     let mut last_batch_epoch = None;
@@ -109,7 +186,8 @@ fn find_gaps(disk: &dyn Disk, log: &Path, segments: &[SegmentFile]) -> Result<Ve
         let mut scan = scan_segment(disk, path).map_err(LogError::io(path))?;
         let mut end = *base;
         while let Some(header) = read_valid_header(&mut scan, end..limit).map_err(LogError::io(path))? {
-            let header = header.map_err(|defect| bad_copy_error(path, scan.position(), &defect.to_string()))?;
+            let describe = |defect| format!("the batch at byte {} is invalid: {defect}", scan.position());
+            let header = header.map_err(|defect| bad_copy_error(path, describe(defect)))?;
             end = header.next_offset();
             last_batch_epoch = Some(header.leader_epoch);
             scan.skip(&header);
@@ -123,12 +201,6 @@ fn find_gaps(disk: &dyn Disk, log: &Path, segments: &[SegmentFile]) -> Result<Ve
             None => read_first_epoch(disk, next_path).map_err(LogError::io(next_path))?.unwrap_or(LeaderEpoch(0)),
         };
         gaps.push(Gap { offsets: end..*next, segment: path.clone(), position: scan.position(), epoch });
-    }
-
-    // A copy over a log that Dohle has used restores Kafka's last segment, and so leaves a gap before the newer ones.
-    // It also restores Kafka's epoch file, which lacks the epochs in which Dohle has written those.
-    if epochs.last().is_some_and(|last| Some(last.epoch) < last_batch_epoch) {
-        return Err(bad_copy_error(log, 0, "the directory has newer batches than its leader-epoch-checkpoint"));
     }
     Ok(gaps)
 }
@@ -158,7 +230,6 @@ fn close_gap(disk: &dyn Disk, gap: &Gap) -> io::Result<()> {
     written.inspect_err(|_| drop(file.set_len(gap.position)))
 }
 
-fn bad_copy_error(path: &Path, position: u64, problem: &str) -> LogError {
-    let reason = format!("{problem}. See \"If a copy lacks records\" in docs/coming-from-kafka.md");
-    LogError::Corrupt { path: path.to_owned(), position, reason }
+fn bad_copy_error(path: &Path, reason: String) -> LogError {
+    LogError::BadCopy { path: path.to_owned(), reason, section: "If a copy lacks records" }
 }

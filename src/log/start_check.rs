@@ -17,6 +17,8 @@
 //! its first epoch hides records only if a *start file* names the same offset. That is an empty file such as
 //! `log-start-105`, which the log creates when it writes the epoch file. It has no contents to sync, and becomes
 //! durable with the sync of the directory that the epoch file needs in any case.
+//!
+//! In a copy from Kafka, a start file records that the operator has accepted a start that could not be confirmed.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -1,8 +1,9 @@
 //! Tests of a log directory that was filled with copies of Kafka's partition directories.
 
-use std::fs;
+use std::fs::{self, File};
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use bytes::Bytes;
 use dohle::base::ids::{LeaderEpoch, Offset};
@@ -14,8 +15,17 @@ use tempfile::TempDir;
 use super::node::{
     NAME, Node, PARTITION, Setup, TOPIC, image_of, lead_and_append, leaderless, topic_records, with_records,
 };
+use crate::cluster::Cluster;
+use crate::health::{dohle, json, wait_for_output, wait_for_sample};
 
 const RECORDS: usize = 5;
+const SIZES_FILE: &str = "segment-sizes";
+
+/// Lists the segments of a partition directory as the guide does.
+pub fn write_segment_sizes(partition: &Path) {
+    let script = format!("stat -c '%n %s' *.log >{SIZES_FILE}");
+    assert!(Command::new("sh").args(["-c", &script]).current_dir(partition).status().unwrap().success());
+}
 
 /// A node whose log directory Dohle has already used, and the log that stands in for Kafka's.
 struct Migration {
@@ -50,6 +60,11 @@ impl Migration {
         }
         fs::write(copy.join("partition.metadata"), format!("version: 0\ntopic_id: {TOPIC}")).unwrap();
         fs::write(copy.join("leader-epoch-checkpoint"), format!("0\n1\n0 {start}\n")).unwrap();
+        write_segment_sizes(&copy);
+    }
+
+    fn copy_path(&self) -> PathBuf {
+        self.root.path().join(format!("a/{NAME}-0"))
     }
 
     /// Makes the copy's only segment begin at `base`, as if Kafka had deleted an earlier one.
@@ -60,7 +75,7 @@ impl Migration {
     /// Replaces the copy's only segment with one segment for each range of offsets.
     fn split_into_segments(&self, segments: &[Range<i64>]) {
         let batches = self.read_segment(0);
-        for file in fs::read_dir(self.segment_path(0).parent().unwrap()).unwrap().map(Result::unwrap) {
+        for file in fs::read_dir(self.copy_path()).unwrap().map(Result::unwrap) {
             if file.file_name().to_string_lossy().starts_with("00000000000000000000.") {
                 fs::remove_file(file.path()).unwrap();
             }
@@ -70,10 +85,19 @@ impl Migration {
             let parts: Vec<&[u8]> = kept.flat_map(Batch::parts).map(|part| &part[..]).collect();
             fs::write(self.segment_path(offsets.start), parts.concat()).unwrap();
         }
+        write_segment_sizes(&self.copy_path());
+    }
+
+    /// Replaces the segment at `base` with one batch of the given leader epoch.
+    fn write_segment(&self, base: i64, epoch: i32) {
+        let original = self.original.path().join(format!("a/{NAME}-0/{:020}.log", 0));
+        let mut batch = Batch::split_from(&mut fs::read(original).unwrap().into()).unwrap();
+        batch.assign(Offset(base), LeaderEpoch(epoch));
+        fs::write(self.segment_path(base), batch.parts().map(|part| &part[..]).concat()).unwrap();
     }
 
     fn segment_path(&self, base: i64) -> PathBuf {
-        self.root.path().join(format!("a/{NAME}-0/{base:020}.log"))
+        self.copy_path().join(format!("{base:020}.log"))
     }
 
     fn read_segment(&self, base: i64) -> Vec<Batch> {
@@ -253,10 +277,12 @@ fn gaps_between_kafkas_segments_are_closed_only_if_the_topic_is_compacted() {
 fn a_gap_at_the_start_gets_the_epoch_of_the_first_batch_if_kafka_has_lost_its_epoch_file() {
     let migration = Migration::new();
     migration.copy_partition(0);
-    migration.split_into_segments(&[0..0, 2..4, 4..5]);
-    fs::write(migration.segment_path(0).with_file_name("leader-epoch-checkpoint"), "0\n1\n7 5\n").unwrap();
+    migration.split_into_segments(&[0..0, 4..5]);
+    migration.write_segment(4, 3);
+    fs::write(migration.copy_path().join("leader-epoch-checkpoint"), "0\n1\n7 5\n").unwrap();
+    fs::write(migration.copy_path().join("log-start-0"), "").unwrap();
     migration.start_with_policy("compact");
-    assert_eq!(migration.read_segment(0)[0].header().leader_epoch, migration.read_segment(2)[0].header().leader_epoch);
+    assert_eq!(migration.read_segment(0)[0].header().leader_epoch, LeaderEpoch(3));
 }
 
 #[test]
@@ -279,8 +305,9 @@ fn a_copy_with_an_invalid_batch_is_refused_unchanged() {
             bytes.truncate(length);
             *bytes.last_mut().unwrap() ^= flipped_bits;
             fs::write(migration.segment_path(base), &bytes).unwrap();
+            write_segment_sizes(&migration.copy_path());
 
-            assert_offline(&migration.start_with_policy("compact"), "If a copy lacks records");
+            assert_offline(&migration.start_with_policy("compact"), "the batch at byte 0 is invalid");
             assert_eq!(fs::read(migration.segment_path(base)).unwrap(), bytes);
             assert!(migration.segment_path(1).exists(), "an empty file may show what else was not copied");
         }
@@ -294,7 +321,7 @@ fn a_second_copy_from_kafka_does_not_inherit_the_end_of_the_first() {
     lead_and_append(&node.replica(TOPIC), 1, RECORDS);
     node.log_dirs.close_all();
 
-    fs::remove_dir_all(migration.segment_path(0).parent().unwrap()).unwrap();
+    fs::remove_dir_all(migration.copy_path()).unwrap();
     migration.copy_partition(0);
     let node = migration.start_with_policy("compact");
     assert_eq!(node.replica(TOPIC).log_ends().end, Offset(RECORDS as i64));
@@ -304,10 +331,135 @@ fn a_second_copy_from_kafka_does_not_inherit_the_end_of_the_first() {
 fn a_copy_over_a_log_that_has_newer_segments_is_refused() {
     let migration = Migration::new();
     migration.copy_partition(0);
-    let mut newer = migration.read_segment(0).remove(0);
-    newer.assign(Offset(10), LeaderEpoch(1));
-    fs::write(migration.segment_path(10), newer.parts().map(|part| &part[..]).concat()).unwrap();
-    assert_offline(&migration.start_with_policy("compact"), "newer batches than its leader-epoch-checkpoint");
+    migration.write_segment(10, 1);
+    assert_offline(&migration.start_with_policy("compact"), "10.log: segment-sizes does not list this segment");
+}
+
+#[test]
+fn a_copy_that_lacks_a_segment_is_refused_until_it_is_complete() {
+    for base in [0, 2, 4] {
+        let migration = copy_with_gaps();
+        assert_eq!(migration.report(), Some(0));
+        let stray = migration.root.path().join(format!("a/stray/{TOPIC}/{NAME}-0/{base:020}.log"));
+        let bytes = fs::read(&stray).unwrap();
+        fs::remove_file(stray).unwrap();
+        assert_offline(&migration.start_with_policy("compact"), &format!("the segment {base:020}.log was not copied"));
+
+        fs::write(migration.segment_path(base), bytes).unwrap();
+        let ends = migration.start_with_policy("compact").replica(TOPIC).log_ends();
+        assert_eq!((ends.log_start, ends.end), (Offset(0), Offset(RECORDS as i64)));
+    }
+}
+
+#[test]
+fn a_segment_that_lacks_whole_batches_is_refused() {
+    for (base, kept_batches) in [(0, 1), (3, 0), (3, 1)] {
+        let migration = Migration::new();
+        migration.copy_partition(0);
+        migration.split_into_segments(&[0..3, 3..5]);
+        let size = kept_batches * migration.read_segment(base)[0].header().size() as u64;
+        File::options().write(true).open(migration.segment_path(base)).unwrap().set_len(size).unwrap();
+        assert_offline(&migration.start_with_policy("compact"), &format!("the segment has {size} bytes, but"));
+    }
+}
+
+#[test]
+fn a_copy_without_a_usable_list_of_its_segments_is_refused() {
+    for (list, expected) in [
+        (None, "segment-sizes is missing or empty"),
+        (Some(""), "segment-sizes is missing or empty"),
+        (Some("00000000000000000000.log\n"), "line 1 does not have the name and the size of a segment"),
+        (Some("00000000000000000000.log 7"), "but segment-sizes lists 7"),
+    ] {
+        let migration = Migration::new();
+        migration.copy_partition(0);
+        let path = migration.copy_path().join(SIZES_FILE);
+        match list {
+            Some(text) => fs::write(path, text).unwrap(),
+            None => fs::remove_file(path).unwrap(),
+        }
+        assert_offline(&migration.start_with_policy("delete"), expected);
+    }
+}
+
+#[test]
+fn an_import_that_was_interrupted_after_its_changes_still_matches_the_list() {
+    let migration = copy_with_gaps();
+    assert_offline(&migration.start_with_policy("delete"), "are missing");
+    let manifest = migration.copy_path().join("partition.metadata");
+    let pending = fs::read(&manifest).unwrap();
+    drop(migration.start_with_policy("compact").replica(TOPIC));
+
+    fs::write(manifest, pending).unwrap();
+    assert_eq!(migration.start_with_policy("compact").replica(TOPIC).log_ends().end, Offset(RECORDS as i64));
+    assert_eq!(migration.list_batches(0), [(0, 1), (1, 0)]);
+}
+
+#[test]
+fn a_copy_that_replaces_a_replica_is_refused_until_its_start_is_confirmed_or_accepted() {
+    for is_confirmed in [true, false] {
+        let migration = Migration::new();
+        migration.copy_partition(0);
+        migration.start_with_policy("delete").log_dirs.close_all();
+
+        fs::remove_dir_all(migration.copy_path()).unwrap();
+        migration.copy_partition(3);
+        for _ in 0..2 {
+            assert_offline(&migration.start_with_policy("delete"), "do not confirm that the log starts at offset 0");
+        }
+
+        if is_confirmed {
+            migration.copy_checkpoint(3);
+        } else {
+            fs::write(migration.copy_path().join("log-start-0"), "").unwrap();
+        }
+        let start = migration.start_with_policy("delete").replica(TOPIC).log_ends().log_start;
+        assert_eq!(start, Offset(if is_confirmed { 3 } else { 0 }));
+    }
+}
+
+#[test]
+fn an_unknown_start_that_an_adoption_has_accepted_stays_accepted_after_a_restart() {
+    let migration = copy_with_gaps();
+    fs::remove_file(migration.copy_path().join("leader-epoch-checkpoint")).unwrap();
+    assert_eq!(migration.report(), None);
+    assert_offline(&migration.start_with_policy("delete"), "are missing");
+    assert_eq!(migration.start_with_policy("compact").replica(TOPIC).log_ends().log_start, Offset(0));
+}
+
+#[test]
+fn the_status_waits_for_the_import_of_a_partitions_only_replica() {
+    let migration = Migration::new();
+    migration.copy_partition(0);
+    let move_copy = |_, data: &Path| {
+        fs::create_dir_all(data.join("log")).unwrap();
+        assert!(Command::new("mv").arg(migration.copy_path()).arg(data.join("log")).status().unwrap().success());
+    };
+    let mut cluster = Cluster::start_with(1, &["dohle.log.dir.stall.timeout.ms=600000"], move_copy);
+    wait_for_output(&cluster, 1, "stray list", 0, NAME);
+
+    // The import blocks when it opens its list, because that is a FIFO without a writer.
+    let stray_list = cluster.data_directory(1).join(format!("log/stray/{TOPIC}/{NAME}-0/{SIZES_FILE}"));
+    fs::remove_file(&stray_list).unwrap();
+    assert!(Command::new("mkfifo").arg(stray_list).status().unwrap().success());
+    let copy = cluster.partition_dir(1, &format!("{NAME}-0"));
+    std::thread::scope(|scope| {
+        // The command itself waits for a while for the logs of its node.
+        scope.spawn(|| dohle(&cluster, 1, &format!("stray adopt {TOPIC} --partitions 1")));
+        wait_for_sample(&cluster, "dohle_opening_logs", |count| count == 1.0);
+        wait_for_output(&cluster, 1, "status --wait --timeout 1", 1, "1 log(s) are still being opened");
+        assert_eq!(json(&cluster, 1, "status")["opening_logs"], 1);
+
+        let _writer = File::options().read(true).write(true).open(copy.join(SIZES_FILE)).unwrap();
+        wait_for_output(&cluster, 1, "status", 0, "segment-sizes is missing or empty");
+    });
+
+    cluster.stop(1);
+    fs::remove_file(copy.join(SIZES_FILE)).unwrap();
+    write_segment_sizes(&copy);
+    cluster.restart(1);
+    json(&cluster, 1, "status --wait");
+    assert_eq!(json(&cluster, 1, &format!("topic describe {NAME}"))["partitions"][0]["end_offset"], RECORDS);
 }
 
 #[test]

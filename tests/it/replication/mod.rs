@@ -8,7 +8,7 @@ mod costs;
 mod exports;
 mod flush_failures;
 mod grouped_appends;
-mod kafka_dirs;
+pub mod kafka_dirs;
 mod log_dirs;
 mod log_moves;
 mod lost_checkpoint;

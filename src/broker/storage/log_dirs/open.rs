@@ -173,8 +173,14 @@ impl LogDirs {
         }
         let dir = &self.dirs[entry.disk];
         let path = self.locate(entry).path;
+        let start = entry.offsets.log_start;
+
+        // An adoption asks the operator about an unknown start, but a copy can also replace a replica without one.
+        if entry.is_start_unknown {
+            dir.files.check_start_is_accepted(&path, start)?;
+        }
         let is_compacted = request.settings.cleanup.compact.is_some();
-        let closed_gaps = dir.retry_with_spare(|| dir.files.import(&path, entry.offsets.log_start, is_compacted))?;
+        let closed_gaps = dir.retry_with_spare(|| dir.files.import(&path, start, is_compacted))?;
 
         let manifest = Manifest { is_import_pending: false, ..entry.manifest };
         dir.retry_with_spare(|| manifest.write(&*dir.gate, &path))?;

@@ -241,11 +241,16 @@ impl LogDirs {
             }
             Step::Install(name) => {
                 // Any earlier user must be able to see that this cluster has had the log, even without a checkpoint.
+                let dir = &self.dirs[entry.disk];
                 let manifest = Manifest { last_user: Some(self.bootstrap), ..entry.manifest };
                 if manifest != entry.manifest {
-                    let dir = &self.dirs[entry.disk];
                     dir.retry_with_spare(|| manifest.write(&*dir.gate, &log.path))?;
                     self.catalog().update(id, |entry| entry.manifest = manifest);
+                }
+
+                // The controller adopts a copy with an unknown start only if the operator allows that.
+                if entry.manifest.is_import_pending && entry.is_start_unknown {
+                    dir.retry_with_spare(|| files.accept_start(&log.path, entry.offsets.log_start))?;
                 }
 
                 let path = files.partition_path(name, index);

@@ -30,6 +30,7 @@ use crate::health::{json_at, wait_for_failure_tolerance};
 use crate::kafka_api::admin::wait_until_settled;
 use crate::process::{Server, TIMEOUT, poll_until, wait_for_count};
 use crate::programs::is_missing;
+use crate::replication::kafka_dirs::write_segment_sizes;
 
 const NODES: usize = 3;
 const GROUP: &str = "readers";
@@ -214,6 +215,7 @@ fn copy_partitions(from: &Path, to: &Path) {
         if !partition.path().is_dir() || partition.file_name() == "__cluster_metadata-0" {
             continue;
         }
+        write_segment_sizes(&partition.path());
         let copy = to.join(partition.file_name());
         fs::create_dir_all(&copy).unwrap();
         for file in fs::read_dir(partition.path()).unwrap().map(Result::unwrap) {
