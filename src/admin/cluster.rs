@@ -83,8 +83,10 @@ impl Cluster for ClusterService {
             let found = surveyor.diagnose(&mut state).into_iter();
             let found: Vec<_> = found.filter_map(|it| findings::to_visible(it, &caller, &state.image)).collect();
             let opening_logs = state.reports().map(|(_, report)| report.opening_logs).sum();
+            let of_active_brokers = state.reports().filter(|(node, _)| state.image.nodes().is_active(*node));
+            let reported_index = of_active_brokers.map(|(_, report)| report.applied_index).min();
             let status = convert::cluster(&state.image, state.quorum, responder_id, offline);
-            ClusterStatus { findings: findings::to_messages(&found), opening_logs, ..status }
+            ClusterStatus { findings: findings::to_messages(&found), opening_logs, reported_index, ..status }
         };
         let status = self.node.state()?.worker.call(describe).await;
         Ok(Response::new(ClusterStatus { security: Some(security), ..status }))

@@ -70,6 +70,7 @@ pub(super) fn cluster(
         security: None,
         findings: Vec::new(),
         opening_logs: 0,
+        reported_index: None,
         displaced_leaders: count_displaced_leaders(image, |_| true),
         leaders_awaiting_moves: count_displaced_leaders(image, is_copying_to_preferred_leader),
     }

@@ -14,6 +14,9 @@ use crate::grpc::admin::{ClusterStatus, ClusterStatusRequest};
 /// The interval between polls of the cluster status.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// How long a wait may exceed its timeout if only new reports are missing. A node reuses reports for up to 5 seconds.
+const REPORT_WAIT: Duration = Duration::from_secs(6);
+
 /// Returns the first reason why the cluster is unhealthy, or `None` if it is healthy.
 pub(super) fn find_problem(status: &ClusterStatus) -> Option<String> {
     if let Some(finding) = status.findings.iter().find(|finding| finding.blocks_wait) {
@@ -53,17 +56,24 @@ pub(super) async fn wait(
     timeout: Duration,
     extra_check: impl Fn(&ClusterStatus) -> Option<String>,
 ) -> Result<ClusterStatus, CliError> {
-    let deadline = Instant::now() + timeout;
+    let started_at = Instant::now();
+    let mut awaited_index = u64::MAX;
     loop {
-        let problem = match fetch_status(address, world).await {
-            Ok(status) => match find_problem(&status).or_else(|| extra_check(&status)) {
-                None => return Ok(status),
-                Some(problem) => HintedError::new(problem),
-            },
+        let (problem, limit) = match fetch_status(address, world).await {
+            Ok(status) => {
+                // The brokers' reports must reflect the changes that were made before the wait began.
+                awaited_index = awaited_index.min(status.applied_index);
+                let is_outdated = status.reported_index.is_some_and(|index| index < awaited_index);
+                match find_problem(&status).or_else(|| extra_check(&status)) {
+                    Some(problem) => (HintedError::new(problem), timeout),
+                    None if is_outdated => (HintedError::new("a broker's report is outdated"), timeout + REPORT_WAIT),
+                    None => return Ok(status),
+                }
+            }
             Err(error) if error.exit == Exit::Usage => return Err(error),
-            Err(error) => HintedError::from(error),
+            Err(error) => (HintedError::from(error), timeout),
         };
-        if Instant::now() >= deadline {
+        if started_at.elapsed() >= limit {
             let error = problem.with_context(format!("cluster is not healthy after {}s", timeout.as_secs()));
             return Err(CliError::failed(error).or_hint("run `dohle explain cluster`"));
         }

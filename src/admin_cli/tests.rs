@@ -174,6 +174,7 @@ fn formats_cluster_status() {
         strays: Vec::new(),
         partitions_awaiting_recovery: 0,
         opening_logs: 0,
+        reported_index: None,
         awaited_brokers: Vec::new(),
         displaced_leaders: 0,
         leaders_awaiting_moves: 0,

@@ -22,7 +22,10 @@ pub(super) const MAX_REPORT_WAIT: Duration = Duration::from_secs(1);
 const MAX_OFFLINE_EXAMPLES: usize = 5;
 
 pub(super) async fn describe(node: &JoinedNode) -> NodeReport {
+    // The index is read first, so that the rest of the report is at least as new.
+    let applied_index = node.services.images.borrow().applied().0;
     let mut report = node.services.broker.as_ref().map(describe_broker).unwrap_or_default();
+    report.applied_index = applied_index;
     report.remote = describe_remote(&node.services);
     if let Some(broker) = &node.services.broker
         && let Some(lag) = node.group_lag.measure(broker, MAX_REPORT_WAIT).await
@@ -38,7 +41,6 @@ pub(super) async fn describe(node: &JoinedNode) -> NodeReport {
         }
     }
     report.certificates = describe_certificates(&node.services);
-    report.applied_index = node.services.images.borrow().applied().0;
     report
 }
 
