@@ -87,8 +87,12 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     let existing = image.topics().get(topic);
     let first = PartitionIndex(existing.map_or(0, Topic::partition_count) as i32);
     let mut partitions = build_partitions(&holders, first)?;
-    if !partitions.is_empty() && !request.allow_deleted_records {
-        check_starts(&holders)?;
+    if !partitions.is_empty() {
+        // A missing first segment also makes the start unknown, so the cause is reported first.
+        check_copies(topic, &holders)?;
+        if !request.allow_deleted_records {
+            check_starts(&holders)?;
+        }
     }
     elections::skip_lost_epochs(draft, &mut partitions);
     remote_recovery::skip_saved_epochs(image, topic, first, &mut partitions);
@@ -165,6 +169,16 @@ fn check_partition_count(
 fn configured_partitions(draft: &Draft<'_>, name: &str) -> Option<usize> {
     let position = InternalTopic::ALL.iter().position(|topic| topic.name == name)?;
     draft.image().is_internal_topic(name).then_some(draft.env.defaults.internal_partitions[position])
+}
+
+/// Fails if a copy from Kafka is incomplete. It could be chosen as the leader, or be the only one with some records.
+fn check_copies(topic: TopicId, holders: &[(NodeId, &StrayTopic)]) -> Result<(), Rejection> {
+    let mut errors = holders.iter().filter_map(|(node, stray)| Some((node, stray.copy_error.as_ref()?)));
+    let Some((node, error)) = errors.next() else { return Ok(()) };
+    Err(RejectionCode::PolicyViolation.because(format!(
+        "node {node} cannot import {error}: repair the copy under stray/{topic} in its log directory, and restart the \
+         node. See \"If a copy lacks records\" in docs/coming-from-kafka.md"
+    )))
 }
 
 /// Fails if any replica may begin with deleted records. Even one that would not lead may know of a later deletion.

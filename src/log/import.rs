@@ -46,13 +46,61 @@ struct Gap {
 }
 
 impl LogDir {
+    /// Fails unless a closed log has the segments that Kafka had, apart from the changes of an interrupted import.
+    pub(crate) fn compare_with_list(&self, log: &Path) -> Result<(), LogError> {
+        let disk = &*self.disk;
+        let mut unseen = read_sizes(disk, log)?;
+        let first_base = unseen.keys().next().copied();
+        let last_base = unseen.keys().next_back().copied();
+        let refuse =
+            |base: Offset, problem: &str| bad_copy_error(log, format!("the segment {:020}.log {problem}", base.0));
+
+        for (base, path) in list_segments(disk, log).map_err(LogError::io(log))? {
+            let listed = unseen.remove(&base).ok_or_else(|| refuse(base, &format!("is not in {SIZES_FILE}")))?;
+            let size = disk.open(&path, OpenMode::Read).and_then(|file| file.len()).map_err(LogError::io(&path))?;
+
+            // An earlier attempt may have closed the gap after this segment. The import verifies that batch too.
+            let has_one_empty_batch = Some(base) != last_base && size.checked_sub(listed) == Some(HEADER_LEN as u64);
+            if size != listed && !has_one_empty_batch {
+                return Err(refuse(base, &format!("has {size} bytes, but {SIZES_FILE} lists {listed}")));
+            }
+        }
+
+        // An earlier attempt may have removed the empty segments between the first and the last.
+        let is_needed = |base: Offset, size: u64| size > 0 || [first_base, last_base].contains(&Some(base));
+        match unseen.into_iter().find(|(base, size)| is_needed(*base, *size)) {
+            Some((base, _)) => Err(refuse(base, "was not copied")),
+            None => Ok(()),
+        }
+    }
+
+    /// Fails unless a closed log has the segments in its list, and may begin at `start`, which was found at startup.
+    pub(crate) fn check_copy(&self, log: &Path, start: Offset, is_start_unknown: bool) -> Result<(), LogError> {
+        self.compare_with_list(log)?;
+
+        // If the first segment has arrived since then, recovery would delete it for being below the start.
+        let current_start = match is_start_unknown {
+            true => self.segment_range(log)?.map(|(first_base, _)| first_base),
+            false => self.confirm_start(log, start)?,
+        };
+        if current_start != Some(start) {
+            return Err(bad_copy_error(log, "the files have changed since the node started, so restart it".to_owned()));
+        }
+
+        // Deleted records may become readable only if the operator has accepted that.
+        let entries = self.disk.list(log).map_err(LogError::io(log))?;
+        if is_start_unknown && !entries.iter().any(|entry| parse_start_file(entry) == Some(start)) {
+            let reason = format!("Kafka's files do not confirm that the log starts at offset {start}");
+            return Err(LogError::BadCopy { path: log.to_owned(), reason, section: "If a start offset is unknown" });
+        }
+        Ok(())
+    }
+
     /// Durably prepares a closed log, and returns the number of gaps that it had. Reads all of its batches.
     ///
-    /// Changes nothing and fails if the segments differ from their list, if a batch is invalid, or if the log has a gap
-    /// and `is_compacted` is not set.
+    /// Changes nothing and fails if a batch is invalid, or if the log has a gap and `is_compacted` is not set.
     pub(crate) fn import(&self, log: &Path, log_start: Offset, is_compacted: bool) -> Result<usize, LogError> {
         let disk = &*self.disk;
-        compare_with_list(disk, log)?;
         let (segments, empty_segments) = select_segments(disk, log, log_start).map_err(LogError::io(log))?;
 
         // Without compaction, a gap means that Kafka itself has lost records.
@@ -88,44 +136,6 @@ impl LogDir {
         dir.create_start_file(start)?;
         dir.sync()
     }
-
-    /// Fails unless an adoption or the operator has accepted `start`. Deleted records could otherwise become readable.
-    pub(crate) fn check_start_is_accepted(&self, log: &Path, start: Offset) -> Result<(), LogError> {
-        let entries = self.disk.list(log).map_err(LogError::io(log))?;
-        if entries.iter().any(|entry| parse_start_file(entry) == Some(start)) {
-            return Ok(());
-        }
-        let reason = format!("Kafka's files do not confirm that the log starts at offset {start}");
-        Err(LogError::BadCopy { path: log.to_owned(), reason, section: "If a start offset is unknown" })
-    }
-}
-
-/// Fails unless the log has the segments that Kafka had, apart from the changes of an interrupted import.
-fn compare_with_list(disk: &dyn Disk, log: &Path) -> Result<(), LogError> {
-    let mut unseen = read_sizes(disk, log)?;
-    let first_base = unseen.keys().next().copied();
-    let last_base = unseen.keys().next_back().copied();
-
-    for (base, path) in list_segments(disk, log).map_err(LogError::io(log))? {
-        let Some(listed) = unseen.remove(&base) else {
-            return Err(bad_copy_error(&path, format!("{SIZES_FILE} does not list this segment")));
-        };
-        let size = disk.open(&path, OpenMode::Read).and_then(|file| file.len()).map_err(LogError::io(&path))?;
-
-        // An earlier attempt may have closed the gap after this segment. The scan verifies that batch like any other.
-        let has_one_empty_batch = Some(base) != last_base && size.checked_sub(listed) == Some(HEADER_LEN as u64);
-        if size != listed && !has_one_empty_batch {
-            let problem = format!("the segment has {size} bytes, but {SIZES_FILE} lists {listed}");
-            return Err(bad_copy_error(&path, problem));
-        }
-    }
-
-    // An earlier attempt may have removed the empty segments between the first and the last.
-    let is_needed = |base: Offset, size: u64| size > 0 || [first_base, last_base].contains(&Some(base));
-    match unseen.into_iter().find(|(base, size)| is_needed(*base, *size)) {
-        Some((base, _)) => Err(bad_copy_error(log, format!("the segment {:020}.log was not copied", base.0))),
-        None => Ok(()),
-    }
 }
 
 /// Returns the size of each of Kafka's segments, by its base offset.
@@ -139,8 +149,8 @@ fn read_sizes(disk: &dyn Disk, log: &Path) -> Result<BTreeMap<Offset, u64>, LogE
         return Err(bad_copy_error(log, problem));
     }
     let parse = |(index, line): (usize, &str)| {
-        let problem = || format!("line {} does not have the name and the size of a segment", index + 1);
-        parse_size(line).ok_or_else(|| bad_copy_error(&path, problem()))
+        let problem = || format!("line {} of {SIZES_FILE} is not the name and the size of a segment", index + 1);
+        parse_size(line).ok_or_else(|| bad_copy_error(log, problem()))
     };
     String::from_utf8_lossy(&bytes).lines().enumerate().map(parse).collect()
 }

@@ -642,6 +642,7 @@ pub(crate) fn encode_strays(strays: &Strays) -> Vec<proto::TopicLogs> {
             bytes: topic.bytes,
             logs: topic.partitions.iter().map(with_start).collect(),
             has_unknown_start: topic.has_unknown_start,
+            copy_error: topic.copy_error.clone(),
         }
     };
     strays.iter().map(encode).collect()
@@ -652,11 +653,9 @@ pub(crate) fn decode_strays(topics: Vec<proto::TopicLogs>) -> Result<Strays, Mal
         let partitions = topic.logs.iter().map(decode_log).collect();
         let trimmed = topic.logs.iter().filter(|log| log.start_offset > 0);
         let starts = trimmed.map(|log| (PartitionIndex(log.partition), Offset(log.start_offset))).collect();
-        let has_unknown_start = topic.has_unknown_start;
-        Ok((
-            topic_id(&topic)?,
-            StrayTopic { name: topic.name, bytes: topic.bytes, partitions, starts, has_unknown_start },
-        ))
+        let id = topic_id(&topic)?;
+        let proto::TopicLogs { name, bytes, has_unknown_start, copy_error, .. } = topic;
+        Ok((id, StrayTopic { name, bytes, partitions, starts, has_unknown_start, copy_error }))
     };
     topics.into_iter().map(decode).collect()
 }

@@ -339,6 +339,8 @@ pub struct StrayTopic {
     pub starts: BTreeMap<PartitionIndex, Offset>,
     /// Whether a log may begin with deleted records, because nothing confirms its start offset.
     pub has_unknown_start: bool,
+    /// What is wrong with the first log that was copied from Kafka and differs from its list of segments.
+    pub copy_error: Option<String>,
 }
 
 impl StrayTopic {
@@ -372,6 +374,9 @@ fn digest_reports(mut digest: Digest, node: &Node) -> Digest {
         digest = topic.starts.iter().fold(digest, |digest, (index, it)| digest.word(index.0 as u64).word(it.0 as u64));
         if topic.has_unknown_start {
             digest = digest.word(1);
+        }
+        if let Some(error) = &topic.copy_error {
+            digest = digest.bytes(error.as_bytes());
         }
     }
     for ((id, index), report) in node.log_reports.iter() {

@@ -219,7 +219,8 @@ impl ScriptRunner {
     }
 
     /// Parses the script commands `log-ends` and `strays` (both take `NODE orders-0=EPOCH/OFFSET`), and `adopt` and
-    /// `purge` (both take a topic name). A stray's end may be followed by `@START`, or by `@?` if its start is unknown.
+    /// `purge` (both take a topic name). A stray's end may be followed by `@START`, by `@?` if its start is unknown,
+    /// or by `@!` if it is an incomplete copy from Kafka.
     fn log_command(&self, verb: &str, args: &Args<'_>) -> Command {
         let existing =
             |name: &str| self.world.image.topics().named(name).filter(|_| self.world.recovery.has_happened());
@@ -245,6 +246,7 @@ impl ScriptRunner {
                     match start {
                         "0" => {}
                         "?" => topic.has_unknown_start = true,
+                        "!" => topic.copy_error = Some(format!("{}-{index} (a segment is missing)", topic.name)),
                         _ => {
                             topic.starts.insert(index, Offset(start.parse().expect("invalid start offset")));
                         }

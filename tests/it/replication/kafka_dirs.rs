@@ -6,8 +6,10 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::Bytes;
-use dohle::base::ids::{LeaderEpoch, Offset};
+use dohle::base::ids::{LeaderEpoch, Offset, PartitionEpoch};
 use dohle::metadata::configs::ConfigScope;
+use dohle::metadata::partitions::{PartitionState, ReplicaSet};
+use dohle::metadata::record::PartitionChange;
 use dohle::metadata::{Image, MetadataRecord};
 use dohle::record::Batch;
 use tempfile::TempDir;
@@ -16,7 +18,7 @@ use super::node::{
     NAME, Node, PARTITION, Setup, TOPIC, image_of, lead_and_append, leaderless, topic_records, with_records,
 };
 use crate::cluster::Cluster;
-use crate::health::{dohle, json, wait_for_output, wait_for_sample};
+use crate::health::{dohle, join_words, json, wait_for_output, wait_for_sample};
 
 const RECORDS: usize = 5;
 const SIZES_FILE: &str = "segment-sizes";
@@ -132,11 +134,16 @@ impl Migration {
         (!stray.has_unknown_start).then(|| stray.starts.get(&PARTITION).map_or(0, |start| start.0))
     }
 
-    /// Starts the node, gives it the topic, and returns the start offset of its replica.
-    fn adopt(&self) -> Offset {
+    /// Starts the node, and gives it the topic once it has reported its stray.
+    fn start_and_adopt(&self) -> Node {
         let mut node = self.start();
         node.apply(&topic_records(TOPIC, NAME, vec![leaderless()]));
-        let ends = node.replica(TOPIC).log_ends();
+        node
+    }
+
+    /// Like [`Self::start_and_adopt`], but returns the start offset of the replica.
+    fn adopt(&self) -> Offset {
+        let ends = self.start_and_adopt().replica(TOPIC).log_ends();
         assert_eq!(ends.end, Offset(RECORDS as i64));
         ends.log_start
     }
@@ -224,7 +231,7 @@ fn a_second_copy_from_kafka_is_noticed_after_a_start_that_writes_no_checkpoint()
     migration.copy_partition(3);
     migration.copy_checkpoint(3);
     drop(Setup::new(migration.root.path(), &["a"]).open(&dohle::host::world()).unwrap());
-    assert_eq!([migration.report(), migration.report()], [None, Some(3)]);
+    assert_eq!([migration.report(), migration.report()], [Some(3); 2]);
 }
 
 #[test]
@@ -252,9 +259,13 @@ fn copy_with_gaps() -> Migration {
     migration
 }
 
+fn describe_offline(node: &Node) -> String {
+    format!("{:?}", node.partitions.offline_reason(TOPIC, PARTITION))
+}
+
 #[track_caller]
 fn assert_offline(node: &Node, expected: &str) {
-    let reason = format!("{:?}", node.partitions.offline_reason(TOPIC, PARTITION));
+    let reason = describe_offline(node);
     assert!(reason.contains(expected), "{reason}");
     node.log_dirs.close_all();
 }
@@ -332,7 +343,7 @@ fn a_copy_over_a_log_that_has_newer_segments_is_refused() {
     let migration = Migration::new();
     migration.copy_partition(0);
     migration.write_segment(10, 1);
-    assert_offline(&migration.start_with_policy("compact"), "10.log: segment-sizes does not list this segment");
+    assert_offline(&migration.start_with_policy("compact"), "10.log is not in segment-sizes");
 }
 
 #[test]
@@ -359,7 +370,7 @@ fn a_segment_that_lacks_whole_batches_is_refused() {
         migration.split_into_segments(&[0..3, 3..5]);
         let size = kept_batches * migration.read_segment(base)[0].header().size() as u64;
         File::options().write(true).open(migration.segment_path(base)).unwrap().set_len(size).unwrap();
-        assert_offline(&migration.start_with_policy("compact"), &format!("the segment has {size} bytes, but"));
+        assert_offline(&migration.start_with_policy("compact"), &format!(".log has {size} bytes, but"));
     }
 }
 
@@ -368,7 +379,7 @@ fn a_copy_without_a_usable_list_of_its_segments_is_refused() {
     for (list, expected) in [
         (None, "segment-sizes is missing or empty"),
         (Some(""), "segment-sizes is missing or empty"),
-        (Some("00000000000000000000.log\n"), "line 1 does not have the name and the size of a segment"),
+        (Some("00000000000000000000.log\n"), "line 1 of segment-sizes is not the name and the size of a segment"),
         (Some("00000000000000000000.log 7"), "but segment-sizes lists 7"),
     ] {
         let migration = Migration::new();
@@ -422,32 +433,117 @@ fn a_copy_that_replaces_a_replica_is_refused_until_its_start_is_confirmed_or_acc
 fn an_unknown_start_that_an_adoption_has_accepted_stays_accepted_after_a_restart() {
     let migration = copy_with_gaps();
     fs::remove_file(migration.copy_path().join("leader-epoch-checkpoint")).unwrap();
-    assert_eq!(migration.report(), None);
-    assert_offline(&migration.start_with_policy("delete"), "are missing");
+    assert_offline(&migration.start_and_adopt(), "are missing");
     assert_eq!(migration.start_with_policy("compact").replica(TOPIC).log_ends().log_start, Offset(0));
+}
+
+#[test]
+fn an_unknown_start_is_not_accepted_when_a_copy_is_moved_back_without_an_adoption() {
+    let migration = Migration::new();
+    migration.copy_partition(3);
+    assert_eq!(migration.report(), None);
+    assert_offline(&migration.start_with_policy("delete"), "do not confirm that the log starts at offset 0");
+}
+
+#[test]
+fn a_first_segment_that_arrives_after_the_adoption_is_kept() {
+    let migration = Migration::new();
+    migration.copy_partition(0);
+    migration.split_into_segments(&[0..3, 3..5]);
+    let first_segment = fs::read(migration.segment_path(0)).unwrap();
+    fs::remove_file(migration.segment_path(0)).unwrap();
+    let mut node = migration.start_and_adopt();
+    assert!(describe_offline(&node).contains("0.log was not copied"));
+
+    // A replica that the metadata lists as offline is opened again without a restart.
+    fs::write(migration.segment_path(0), first_segment).unwrap();
+    let state = PartitionState { offline: ReplicaSet::at(0), partition_epoch: PartitionEpoch(1), ..leaderless().state };
+    let changes = vec![PartitionChange { partition: PARTITION, state }];
+    node.apply(&[MetadataRecord::PartitionsChanged { topic: TOPIC, changes }]);
+    assert_offline(&node, "the files have changed since the node started");
+    assert_eq!(migration.start_with_policy("delete").replica(TOPIC).log_ends().log_start, Offset(0));
+}
+
+#[test]
+fn a_replacement_for_a_refused_copy_is_checked_even_if_it_lacks_its_manifest() {
+    let migration = Migration::new();
+    migration.copy_partition(0);
+    fs::remove_file(migration.copy_path().join(SIZES_FILE)).unwrap();
+    assert_offline(&migration.start_with_policy("delete"), "segment-sizes is missing");
+    fs::remove_file(migration.copy_path().join("partition.metadata")).unwrap();
+    assert_offline(&migration.start_with_policy("delete"), "segment-sizes is missing");
+}
+
+#[test]
+fn a_copy_that_replaces_a_log_that_dohle_has_created_is_checked_and_imported() {
+    let migration = Migration::new();
+    migration.start_with_policy("compact").log_dirs.close_all();
+    fs::remove_dir_all(migration.copy_path()).unwrap();
+    migration.copy_partition(2);
+    migration.copy_checkpoint(2);
+    migration.split_into_segments(&[0..3, 4..5]);
+    assert_offline(&migration.start_with_policy("delete"), "the records from offset 3 up to 4 are missing");
+
+    let ends = migration.start_with_policy("compact").replica(TOPIC).log_ends();
+    assert_eq!((ends.log_start, ends.end), (Offset(2), Offset(RECORDS as i64)));
+}
+
+/// Starts a real node with the copy of `migration`, and returns the directory in which it has set the copy aside.
+fn start_cluster_with_copy(migration: &Migration) -> (Cluster, PathBuf) {
+    let move_copy = |_, data: &Path| {
+        fs::create_dir_all(data.join("log")).unwrap();
+        assert!(Command::new("mv").arg(migration.copy_path()).arg(data.join("log")).status().unwrap().success());
+    };
+    let cluster = Cluster::start_with(1, &["dohle.log.dir.stall.timeout.ms=600000"], move_copy);
+    wait_for_output(&cluster, 1, "stray list", 0, NAME);
+    let stray = cluster.data_directory(1).join(format!("log/stray/{TOPIC}/{NAME}-0"));
+    (cluster, stray)
+}
+
+#[test]
+fn an_incomplete_copy_prevents_the_adoption_until_it_is_repaired() {
+    let migration = Migration::new();
+    migration.copy_partition(0);
+    migration.split_into_segments(&[0..3, 3..5]);
+    let first_segment = fs::read(migration.segment_path(0)).unwrap();
+    fs::remove_file(migration.segment_path(0)).unwrap();
+    let (mut cluster, stray) = start_cluster_with_copy(&migration);
+
+    let adopt = format!("stray adopt {TOPIC} --partitions 1");
+    let (code, text) = dohle(&cluster, 1, &format!("{adopt} --allow-deleted-records"));
+    let expected = format!("node 1 cannot import {NAME}-0 (the segment {:020}.log was not copied)", 0);
+    assert!(code != Some(0) && join_words(&text).contains(&expected), "{text}");
+
+    cluster.stop(1);
+    fs::write(stray.join(format!("{:020}.log", 0)), first_segment).unwrap();
+    cluster.restart(1);
+    wait_for_output(&cluster, 1, &adopt, 0, NAME);
+    json(&cluster, 1, "status --wait");
+    let partition = &json(&cluster, 1, &format!("topic describe {NAME}"))["partitions"][0];
+    assert_eq!((&partition["start_offset"], &partition["end_offset"]), (&0.into(), &RECORDS.into()));
 }
 
 #[test]
 fn the_status_waits_for_the_import_of_a_partitions_only_replica() {
     let migration = Migration::new();
     migration.copy_partition(0);
-    let move_copy = |_, data: &Path| {
-        fs::create_dir_all(data.join("log")).unwrap();
-        assert!(Command::new("mv").arg(migration.copy_path()).arg(data.join("log")).status().unwrap().success());
-    };
-    let mut cluster = Cluster::start_with(1, &["dohle.log.dir.stall.timeout.ms=600000"], move_copy);
-    wait_for_output(&cluster, 1, "stray list", 0, NAME);
+    let (mut cluster, stray) = start_cluster_with_copy(&migration);
 
     // The import blocks when it opens its list, because that is a FIFO without a writer.
-    let stray_list = cluster.data_directory(1).join(format!("log/stray/{TOPIC}/{NAME}-0/{SIZES_FILE}"));
+    let stray_list = stray.join(SIZES_FILE);
     fs::remove_file(&stray_list).unwrap();
     assert!(Command::new("mkfifo").arg(stray_list).status().unwrap().success());
     let copy = cluster.partition_dir(1, &format!("{NAME}-0"));
+
+    // This leaves a report from before the adoption in the node's cache, which the wait must not rely on.
+    json(&cluster, 1, "status");
     std::thread::scope(|scope| {
         // The command itself waits for a while for the logs of its node.
         scope.spawn(|| dohle(&cluster, 1, &format!("stray adopt {TOPIC} --partitions 1")));
+        wait_for_output(&cluster, 1, "topic list", 0, NAME);
+        let (code, text) = dohle(&cluster, 1, "status --wait --timeout 0");
+        assert!(code == Some(1) && text.contains("1 log(s) are still being opened"), "{text}");
         wait_for_sample(&cluster, "dohle_opening_logs", |count| count == 1.0);
-        wait_for_output(&cluster, 1, "status --wait --timeout 1", 1, "1 log(s) are still being opened");
         assert_eq!(json(&cluster, 1, "status")["opening_logs"], 1);
 
         let _writer = File::options().read(true).write(true).open(copy.join(SIZES_FILE)).unwrap();

@@ -39,6 +39,10 @@ pub(super) struct Entry {
     pub offsets: SavedOffsets,
     /// Whether `offsets.log_start` is only a lower bound, so that the log may begin with records that were deleted.
     pub is_start_unknown: bool,
+    /// Whether this process has told the controller that the copy is a stray whose start is unknown.
+    pub is_start_reported: bool,
+    /// How a copy from Kafka differed from its list of segments when this process started.
+    pub copy_error: Option<Arc<str>>,
     pub state: LogState,
     /// The kind of recovery that the log needs when it is next opened.
     pub shutdown: LastShutdown,
@@ -115,6 +119,8 @@ impl Entry {
             user: User::None,
             offsets: SavedOffsets::default(),
             is_start_unknown: false,
+            is_start_reported: false,
+            copy_error: None,
             state: manifest.state,
             shutdown: LastShutdown::Crash,
             may_be_open: false,

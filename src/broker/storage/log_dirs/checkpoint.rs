@@ -6,7 +6,7 @@
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
 //!     <high watermark> <cleaned to> <start> <its epoch> <phase>[@<origin of the start>]
 //!     <aborts in sealed segments> <aborts in the last segment> <origin> <end epoch>/<end offset>/<bytes>
-//!     [start-unknown]
+//!     [start-unknown] [import-pending]
 //! <topic id> <partition> <start> <its epoch> <phase>@<origin of the start>
 //! crc <checksum>
 //! ```
@@ -35,8 +35,9 @@ use crate::metadata::saved_start::{SavedStart, TieringPhase};
 const SHUTDOWNS: [(LastShutdown, &str); 3] =
     [(LastShutdown::CleanStop, "closed"), (LastShutdown::Crash, "open"), (LastShutdown::MissedSync, "failed")];
 
-/// The optional last field of a line, with its separator.
+/// The optional last fields of a line, each with its separator.
 const START_UNKNOWN: &str = " start-unknown";
+const IMPORT_PENDING: &str = " import-pending";
 
 /// The run of the broker that wrote a checkpoint.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -108,6 +109,9 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
     }
     if entry.is_start_unknown {
         text.push_str(START_UNKNOWN);
+    }
+    if entry.manifest.is_import_pending {
+        text.push_str(IMPORT_PENDING);
     }
     writeln!(text)
 }
@@ -184,14 +188,15 @@ fn parse_run<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<RunStamp> 
 }
 
 fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
-    let without_flag = line.strip_suffix(START_UNKNOWN);
-    let fields: Vec<&str> = without_flag.unwrap_or(line).split(' ').collect();
+    let (line, is_import_pending) = strip_flag(line, IMPORT_PENDING);
+    let (line, is_start_unknown) = strip_flag(line, START_UNKNOWN);
+    let fields: Vec<&str> = line.split(' ').collect();
     let [name, partition, topic, generation, state, shutdown, rest @ ..] = &fields[..] else { return None };
     let [offsets @ .., leader_epoch, tier, sealed, in_last, origin, end] = rest else { return None };
     let manifest = Manifest::unknown(topic.parse().ok()?, PartitionIndex(partition.parse().ok()?));
-    let manifest = Manifest { generation: generation.parse().ok()?, ..manifest };
+    let manifest = Manifest { generation: generation.parse().ok()?, is_import_pending, ..manifest };
     let mut entry = Entry::new(manifest, (*name).into(), disk, Place::Gone);
-    entry.is_start_unknown = without_flag.is_some();
+    entry.is_start_unknown = is_start_unknown;
     entry.state = LogState::named(state)?;
     entry.shutdown = SHUTDOWNS.iter().find(|(_, name)| name == shutdown)?.0;
 
@@ -212,6 +217,11 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     Some(entry)
 }
 
+/// Returns `line` without `flag` at its end, and whether the flag was there.
+fn strip_flag<'a>(line: &'a str, flag: &str) -> (&'a str, bool) {
+    line.strip_suffix(flag).map_or((line, false), |rest| (rest, true))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -228,6 +238,7 @@ mod tests {
         let start = deletion.outdating(MetadataIndex(5));
         let kept = Entry {
             offsets: SavedOffsets { start, ..offsets },
+            manifest: Manifest { is_import_pending: true, ..manifest },
             is_start_unknown: true,
             shutdown: LastShutdown::CleanStop,
             origin: Some(BootstrapId(Uuid([1; 16]))),

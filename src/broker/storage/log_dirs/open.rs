@@ -174,11 +174,7 @@ impl LogDirs {
         let dir = &self.dirs[entry.disk];
         let path = self.locate(entry).path;
         let start = entry.offsets.log_start;
-
-        // An adoption asks the operator about an unknown start, but a copy can also replace a replica without one.
-        if entry.is_start_unknown {
-            dir.files.check_start_is_accepted(&path, start)?;
-        }
+        dir.files.check_copy(&path, start, entry.is_start_unknown)?;
         let is_compacted = request.settings.cleanup.compact.is_some();
         let closed_gaps = dir.retry_with_spare(|| dir.files.import(&path, start, is_compacted))?;
 

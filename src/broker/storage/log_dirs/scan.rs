@@ -12,6 +12,8 @@
 //! - A directory with neither a manifest nor records is not a log. It is left alone, unless it has only a log's files.
 //! - A directory that may have been copied from Kafka takes its start offset from Kafka's checkpoint, if its own files
 //!   confirm that offset. Otherwise its start is unknown, which prevents its adoption, and the next scan tries again.
+//! - Until a copy from Kafka has been imported, an operator may complete or replace it. Each scan therefore takes its
+//!   offsets from its files, and never from its line.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -223,13 +225,18 @@ impl FoundLog {
 
     /// Returns whether Kafka may have created the directory. An earlier start can have replaced its manifest.
     fn may_be_foreign(&self) -> bool {
-        self.valid_manifest().is_none_or(|manifest| manifest.generation == Generation::UNKNOWN)
+        self.valid_manifest()
+            .is_none_or(|manifest| manifest.generation == Generation::UNKNOWN || manifest.is_import_pending)
     }
 
-    /// Returns whether Kafka's files have arrived since the last start. Dohle writes the manifest of a foreign log
-    /// atomically, so if Kafka's is back, the line `entry` describes an older copy.
-    fn is_new_from_kafka(&self, entry: &Entry) -> bool {
-        matches!(self.manifest, FoundManifest::TopicOnly(_)) && entry.manifest.generation == Generation::UNKNOWN
+    /// Returns whether the directory is a copy from Kafka that has not been imported. `entry` is its line.
+    fn is_import_pending(&self, entry: &Entry) -> bool {
+        match self.manifest {
+            FoundManifest::Valid(manifest) => manifest.is_import_pending,
+            FoundManifest::TopicOnly(_) => true,
+            // A replacement for a refused copy may be incomplete too.
+            FoundManifest::Unreadable => entry.manifest.is_import_pending,
+        }
     }
 
     fn has_identity_of(&self, entry: &Entry) -> bool {
@@ -265,9 +272,8 @@ impl Scan<'_> {
         let mut entry = lines.swap_remove(position);
 
         // Without Dohle's manifest, the directory may be a copy from Kafka that has replaced the one in the line.
-        let has_kafka_manifest = matches!(found.manifest, FoundManifest::TopicOnly(_));
         let was_foreign = entry.manifest.generation == Generation::UNKNOWN;
-        entry.is_start_unknown |= has_kafka_manifest || was_foreign && found.valid_manifest().is_none();
+        entry.is_start_unknown |= was_foreign && found.valid_manifest().is_none();
         self.add(found, entry);
         true
     }
@@ -340,33 +346,56 @@ impl Scan<'_> {
         Ok(())
     }
 
+    /// Returns the start offset of a log if its files agree with `claimed`. Logs a warning if they do not.
+    fn confirm_start(&self, found: &FoundLog, claimed: Offset) -> Option<Offset> {
+        let result = self.dirs[found.disk].files.confirm_start(&found.log.path, claimed);
+        if let Ok(Some(start)) = result {
+            return Some(start);
+        }
+        let path = found.log.path.display();
+        let error = result.err().map(|error| error.to_string());
+        warn!(event = "partition.start_unknown", %path, error, "failed to confirm a log's start offset");
+        None
+    }
+
     /// Gives a log the start offset that its files confirm, or marks its start offset as unknown.
     fn find_start(&self, found: &FoundLog, entry: &mut Entry) {
-        let is_new_copy = found.is_new_from_kafka(entry);
-        let saved_start = if is_new_copy { Offset(0) } else { entry.offsets.log_start };
         let kafka_start = found.kafka_start.filter(|_| entry.is_start_unknown);
-        let claimed = saved_start.max(kafka_start.unwrap_or_default());
 
-        let start = match self.dirs[found.disk].files.confirm_start(&found.log.path, claimed) {
-            Ok(Some(start)) if is_new_copy => start,
-            // A first segment above the saved start offset shows a loss, which must be noticed when the log is opened.
-            Ok(Some(_)) => claimed,
-            result => {
-                let path = found.log.path.display();
-                let error = result.err().map(|error| error.to_string());
-                warn!(event = "partition.start_unknown", %path, error, "failed to confirm a log's start offset");
-                entry.is_start_unknown = true;
-                return;
-            }
-        };
-        entry.is_start_unknown = false;
-        if start != entry.offsets.log_start {
+        // A first segment above the saved start offset shows a loss, which must be noticed when the log is opened. So
+        // the claimed offset is kept even if the files begin later.
+        let start = entry.offsets.log_start.max(kafka_start.unwrap_or_default());
+        entry.is_start_unknown = self.confirm_start(found, start).is_none();
+        if !entry.is_start_unknown && start != entry.offsets.log_start {
             let offsets = &mut entry.offsets;
             offsets.log_start = start;
             offsets.high_watermark = offsets.high_watermark.max(start);
             offsets.cleaned_to = offsets.cleaned_to.max(start);
             offsets.txn_indexes = TxnIndexCount::UNKNOWN;
         }
+    }
+
+    /// Checks a copy that has not been imported, and replaces its offsets with those that its files show.
+    fn inspect_kafka_copy(&self, found: &FoundLog, entry: &mut Entry) {
+        let files = &self.dirs[found.disk].files;
+        if let Err(error) = files.compare_with_list(&found.log.path) {
+            // The copy is about to be set aside, so the report must not name its current path.
+            let error = if let LogError::BadCopy { reason, .. } = error { reason } else { error.to_string() };
+            let path = found.log.path.display();
+            warn!(event = "partition.copy_incomplete", %path, error, "found an incomplete copy of a log from Kafka");
+            entry.copy_error = Some(error.into());
+        }
+
+        // If the segments cannot be listed, none counts as flushed.
+        let segments = files.segment_range(&found.log.path);
+        let (first_base, last_base) = segments.ok().flatten().unwrap_or_default();
+        let confirmed = self.confirm_start(found, found.kafka_start.unwrap_or_default());
+        entry.is_start_unknown = confirmed.is_none();
+
+        let offsets = assume_offsets(confirmed.unwrap_or(first_base), last_base);
+        entry.offsets = SavedOffsets { start: entry.offsets.start, ..offsets };
+        (entry.shutdown, entry.end, entry.bytes) = (LastShutdown::Crash, None, None);
+        entry.distrust(LogState::Truncated);
     }
 
     /// Adds a directory to the catalog, and repairs its manifest if that differs from `entry`.
@@ -378,9 +407,12 @@ impl Scan<'_> {
             (entry.end, entry.bytes) = (None, None);
         }
 
-        // The saved start offset of a foreign log is checked too. The last run may have replaced the manifest of a
+        // The saved start offset of an imported log is checked too. The last run may have replaced the manifest of a
         // newer copy, and ended before it wrote that copy's line.
-        if entry.is_start_unknown || entry.manifest.generation == Generation::UNKNOWN {
+        let is_import_pending = found.is_import_pending(&entry);
+        if is_import_pending {
+            self.inspect_kafka_copy(found, &mut entry);
+        } else if entry.is_start_unknown || entry.manifest.generation == Generation::UNKNOWN {
             self.find_start(found, &mut entry);
         }
 
@@ -390,23 +422,12 @@ impl Scan<'_> {
                 let path = found.log.path.display();
                 let topic_id = entry.manifest.topic;
                 entry.manifest.last_user = entry.origin.or(Some(found.disk_user));
-                entry.manifest.is_import_pending = found.is_new_from_kafka(&entry);
+                entry.manifest.is_import_pending = is_import_pending;
                 // After a failure, the next start matches the directory by its name again.
                 let error = entry.manifest.write(&*self.dirs[found.disk].gate, &found.log.path).err();
                 let error = error.map(|error| error.to_string());
                 warn!(event = "partition.manifest_replaced", %path, %topic_id, error, "replaced a log's manifest");
             }
-        }
-
-        // No replica has used this copy from Kafka yet, so any other offsets in its line are those of an older copy. If
-        // the segments cannot be listed, none counts as flushed.
-        if entry.manifest.is_import_pending {
-            let segments = self.dirs[found.disk].files.segment_range(&found.log.path);
-            let (_, last_base) = segments.ok().flatten().unwrap_or_default();
-            let SavedOffsets { log_start, start, .. } = entry.offsets;
-            entry.offsets = SavedOffsets { start, ..assume_offsets(log_start, last_base) };
-            (entry.shutdown, entry.end, entry.bytes) = (LastShutdown::Crash, None, None);
-            entry.distrust(LogState::Truncated);
         }
 
         // The line lacks the origin if the checkpoint was lost, or if an operator has moved a stray back.

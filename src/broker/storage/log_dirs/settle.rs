@@ -248,8 +248,9 @@ impl LogDirs {
                     self.catalog().update(id, |entry| entry.manifest = manifest);
                 }
 
-                // The controller adopts a copy with an unknown start only if the operator allows that.
-                if entry.manifest.is_import_pending && entry.is_start_unknown {
+                // The controller adopts a stray with an unknown start only if the operator allows that. Nobody is asked
+                // about any other copy, such as that of a restored topic.
+                if entry.manifest.is_import_pending && entry.is_start_reported {
                     dir.retry_with_spare(|| files.accept_start(&log.path, entry.offsets.log_start))?;
                 }
 
@@ -425,6 +426,9 @@ impl LogDirs {
                 let is_foreign = entry.manifest.generation == Generation::UNKNOWN;
                 let is_disputed = is_foreign && other_start.is_some_and(|other| other != start);
                 stray.has_unknown_start |= entry.is_start_unknown || is_disputed;
+                if let Some(error) = &entry.copy_error {
+                    stray.copy_error.get_or_insert_with(|| format!("{}-{index} ({error})", entry.name));
+                }
                 if start > other_start.unwrap_or(Offset(0)) {
                     stray.starts.insert(index, start);
                 }
@@ -432,6 +436,9 @@ impl LogDirs {
                 // An unreadable copy counts as empty, so that it is reported but not preferred as leader.
                 let end = stray.partitions.entry(index).or_insert(LogEnd::EMPTY);
                 *end = entry.end.map_or(LogEnd::EMPTY, |end| end.likely).max(*end);
+                if entry.is_start_unknown && !entry.is_start_reported {
+                    catalog.update(id, |entry| entry.is_start_reported = true);
+                }
             }
         }
 
