@@ -46,6 +46,16 @@ struct Gap {
 }
 
 impl LogDir {
+    pub(crate) fn has_segment_list(&self, log: &Path) -> bool {
+        self.disk.open(&log.join(SIZES_FILE), OpenMode::Read).is_ok()
+    }
+
+    /// Removes the list of an imported log, so that the log is not taken for a new copy if it loses its manifest.
+    pub(crate) fn remove_segment_list(&self, log: &Path) -> Result<(), LogError> {
+        let path = log.join(SIZES_FILE);
+        self.disk.remove_file(&path).map_err(LogError::io(path))
+    }
+
     /// Fails unless a closed log has the segments that Kafka had, apart from the changes of an interrupted import.
     pub(crate) fn compare_with_list(&self, log: &Path) -> Result<(), LogError> {
         let disk = &*self.disk;

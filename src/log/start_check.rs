@@ -32,6 +32,7 @@ use super::segment::dir::{EPOCHS_FILE, parse_start_file};
 use super::segment::scan::BatchScanner;
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::Offset;
+use crate::record::BatchHeader;
 
 const NO_RECORD: Offset = Offset(i64::MAX);
 
@@ -51,7 +52,7 @@ fn recall_start(disk: &dyn Disk, log: &Path) -> io::Result<Option<Offset>> {
     let segments = list_segments(disk, log)?;
     let first_base = segments.first().map_or(Offset(0), |(base, _)| *base);
     let Some(first_epoch) = read_epochs(disk, log)?.and_then(|epochs| epochs.first().copied()) else { return Ok(None) };
-    if find_first_record(disk, &segments, first_base)? >= first_epoch.start {
+    if find_first_batch(disk, &segments, first_base, |_| true)? >= first_epoch.start {
         return Ok(Some(first_base));
     }
     if !disk.list(log)?.iter().any(|entry| parse_start_file(entry) == Some(first_epoch.start)) {
@@ -104,18 +105,25 @@ fn confirm_start(disk: &dyn Disk, log: &Path, claimed: Offset) -> io::Result<Opt
         }
         None => (first_base, NO_RECORD),
     };
-    let is_confirmed = low == high || find_first_record(disk, &segments, low)? >= high;
+
+    // Empty batches do not count, because an interrupted import may have closed a gap between the two offsets.
+    let is_confirmed = low == high || find_first_batch(disk, &segments, low, |header| header.count > 0)? >= high;
     Ok(is_confirmed.then_some(start))
 }
 
-/// Returns the lowest offset, from `from` onwards, that may have a record. Any offset may have one after a defect.
-fn find_first_record(disk: &dyn Disk, segments: &[(Offset, PathBuf)], from: Offset) -> io::Result<Offset> {
+/// Returns the lowest offset, from `from` onwards, that may be in a batch that `matches`. After a defect, any may be.
+fn find_first_batch(
+    disk: &dyn Disk,
+    segments: &[(Offset, PathBuf)],
+    from: Offset,
+    matches: fn(&BatchHeader) -> bool,
+) -> io::Result<Offset> {
     let first = segments.iter().rposition(|(base, _)| *base <= from).unwrap_or(0);
     for (_, path) in &segments[first..] {
         let mut scan = scan_segment(disk, path)?;
         while let Some(header) = scan.header()? {
             let Ok(header) = header else { return Ok(from) };
-            if header.next_offset() > from {
+            if header.next_offset() > from && matches(&header) {
                 return Ok(header.base_offset.max(from));
             }
             scan.skip(&header);

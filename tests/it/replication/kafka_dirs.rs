@@ -15,7 +15,8 @@ use dohle::record::Batch;
 use tempfile::TempDir;
 
 use super::node::{
-    NAME, Node, PARTITION, Setup, TOPIC, image_of, lead_and_append, leaderless, topic_records, with_records,
+    ME, NAME, Node, OTHER, PARTITION, Setup, TOPIC, image_of, lead_and_append, leaderless, led_by_first, topic_records,
+    with_records,
 };
 use crate::cluster::Cluster;
 use crate::health::{dohle, join_words, json, wait_for_output, wait_for_sample};
@@ -394,16 +395,61 @@ fn a_copy_without_a_usable_list_of_its_segments_is_refused() {
 }
 
 #[test]
-fn an_import_that_was_interrupted_after_its_changes_still_matches_the_list() {
-    let migration = copy_with_gaps();
+fn an_import_that_was_interrupted_after_its_changes_can_be_repeated() {
+    // The first epoch of a compacted log can begin after a gap, in which case the start is still confirmed.
+    let migration = Migration::new();
+    migration.copy_partition(2);
+    migration.split_into_segments(&[0..0, 1..1, 2..3, 4..5]);
     assert_offline(&migration.start_with_policy("delete"), "are missing");
-    let manifest = migration.copy_path().join("partition.metadata");
-    let pending = fs::read(&manifest).unwrap();
+    let paths = ["partition.metadata", SIZES_FILE, "leader-epoch-checkpoint"].map(|it| migration.copy_path().join(it));
+    let pending = paths.clone().map(|path| fs::read(path).unwrap());
     drop(migration.start_with_policy("compact").replica(TOPIC));
 
-    fs::write(manifest, pending).unwrap();
+    paths.iter().zip(pending).for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
     assert_eq!(migration.start_with_policy("compact").replica(TOPIC).log_ends().end, Offset(RECORDS as i64));
-    assert_eq!(migration.list_batches(0), [(0, 1), (1, 0)]);
+    assert_eq!(migration.list_batches(0), [(1, 0)]);
+}
+
+#[test]
+fn a_first_copy_that_lacks_its_manifest_is_compared_with_its_list() {
+    let migration = copy_with_gaps();
+    fs::remove_file(migration.copy_path().join("partition.metadata")).unwrap();
+    fs::remove_file(migration.segment_path(4)).unwrap();
+    let strays = migration.start().log_dirs.watch_strays().borrow().clone().unwrap();
+    let errors: Vec<_> = strays.values().filter_map(|stray| stray.copy_error.as_ref()).collect();
+    assert!(matches!(errors[..], [error] if error.contains("4.log was not copied")), "{errors:?}");
+}
+
+#[test]
+fn an_imported_log_that_loses_its_manifest_is_not_imported_again() {
+    let migration = copy_with_gaps();
+    let node = migration.start_with_policy("compact");
+    lead_and_append(&node.replica(TOPIC), 1, 1);
+    node.log_dirs.close_all();
+    fs::remove_file(migration.copy_path().join("partition.metadata")).unwrap();
+    assert_eq!(migration.start_with_policy("compact").replica(TOPIC).log_ends().end, Offset(RECORDS as i64 + 1));
+}
+
+#[test]
+fn a_refused_copy_is_not_replaced_with_an_empty_log_although_another_replica_leads() {
+    let migration = copy_with_gaps();
+    let mut partition = led_by_first(&[OTHER, ME], 9);
+    partition.state.offline = ReplicaSet::at(1);
+    let mut node = migration.start();
+    node.apply(&topic_records(TOPIC, NAME, vec![partition.clone()]));
+
+    // The first attempt finds the defect, and a rebuild would begin with the second.
+    let state = PartitionState { partition_epoch: PartitionEpoch(1), ..partition.state };
+    let changes = vec![PartitionChange { partition: PARTITION, state }];
+    node.apply(&[MetadataRecord::PartitionsChanged { topic: TOPIC, changes }]);
+    assert_offline(&node, "are missing");
+    assert_eq!(migration.list_batches(2), [(2, 1)]);
+
+    // The operator can still have it copied from the leader.
+    fs::remove_dir_all(migration.copy_path()).unwrap();
+    let image = image_of(TOPIC, NAME, partition);
+    let node = Setup::new(migration.root.path(), &["a"]).start(dohle::host::world(), &image);
+    assert_eq!(node.replica(TOPIC).log_ends().end, Offset(0));
 }
 
 #[test]

@@ -100,10 +100,13 @@ impl LogDirs {
 
     /// Returns whether a copy is damaged and there is room to rebuild it. A copy that is itself an unfinished rebuild
     /// is not replaced, because a bad disk would otherwise fill up with attempts.
+    ///
+    /// A refused copy from Kafka stays too. Its leader may be about to refuse its own copy for the same reason, and an
+    /// unclean election would then choose the empty replacement.
     fn can_replace(&self, entry: &Entry) -> bool {
         let needed = entry.bytes.unwrap_or(u64::MAX);
         let has_room = self.usable().any(|(disk, dir)| self.takes_new_logs(disk) && dir.spare_bytes() > needed);
-        entry.is_damaged && entry.state != LogState::Missing && has_room
+        entry.is_damaged && entry.state != LogState::Missing && !entry.manifest.is_import_pending && has_room
     }
 
     /// Returns whether an open replica is damaged and can be rebuilt.
@@ -181,6 +184,7 @@ impl LogDirs {
         let manifest = Manifest { is_import_pending: false, ..entry.manifest };
         dir.retry_with_spare(|| manifest.write(&*dir.gate, &path))?;
         self.catalog().update(id, |entry| entry.manifest = manifest);
+        dir.files.remove_segment_list(&path)?;
         let path = path.display();
         info!(event = "partition.imported", %path, closed_gaps, "took over a log from Kafka");
         Ok(())

@@ -56,6 +56,8 @@ struct FoundLog {
     manifest: FoundManifest,
     /// The start offset in Kafka's checkpoint, if the directory may have been copied from Kafka.
     kafka_start: Option<Offset>,
+    /// Whether the directory lacks Dohle's manifest, and has the list of segments that belongs to a copy from Kafka.
+    has_segment_list: bool,
 }
 
 /// Reads a log directory that belongs to the node named in `meta`. An unformatted directory is formatted first.
@@ -107,7 +109,9 @@ pub(super) fn read_disk(
             Err(error) if error.is_retriable() => return Err(error),
             manifest => manifest.unwrap_or(FoundManifest::Unreadable),
         };
-        contents.found.push(FoundLog { disk, disk_user, log, stray_topic, manifest, kafka_start: None });
+        let has_segment_list = !matches!(manifest, FoundManifest::Valid(_)) && files.has_segment_list(&log.path);
+        let found = FoundLog { disk, disk_user, log, stray_topic, manifest, kafka_start: None, has_segment_list };
+        contents.found.push(found);
     }
     contents.add_kafka_starts(&files)?;
     Ok(contents)
@@ -231,12 +235,15 @@ impl FoundLog {
 
     /// Returns whether the directory is a copy from Kafka that has not been imported. `entry` is its line.
     fn is_import_pending(&self, entry: &Entry) -> bool {
-        match self.manifest {
-            FoundManifest::Valid(manifest) => manifest.is_import_pending,
-            FoundManifest::TopicOnly(_) => true,
-            // A replacement for a refused copy may be incomplete too.
-            FoundManifest::Unreadable => entry.manifest.is_import_pending,
+        if let FoundManifest::Valid(manifest) = self.manifest {
+            return manifest.is_import_pending;
         }
+
+        // An incomplete copy can lack its list or Kafka's manifest, so either is enough. But a manifest that Dohle has
+        // created begins with the same two lines, and its log must keep its saved offsets if the rest is lost.
+        let is_foreign = entry.manifest.generation == Generation::UNKNOWN;
+        let has_kafka_manifest = is_foreign && matches!(self.manifest, FoundManifest::TopicOnly(_));
+        self.has_segment_list || has_kafka_manifest || entry.manifest.is_import_pending
     }
 
     fn has_identity_of(&self, entry: &Entry) -> bool {
@@ -272,8 +279,9 @@ impl Scan<'_> {
         let mut entry = lines.swap_remove(position);
 
         // Without Dohle's manifest, the directory may be a copy from Kafka that has replaced the one in the line.
+        let has_kafka_manifest = matches!(found.manifest, FoundManifest::TopicOnly(_));
         let was_foreign = entry.manifest.generation == Generation::UNKNOWN;
-        entry.is_start_unknown |= was_foreign && found.valid_manifest().is_none();
+        entry.is_start_unknown |= has_kafka_manifest || was_foreign && found.valid_manifest().is_none();
         self.add(found, entry);
         true
     }
