@@ -113,10 +113,11 @@ impl LogDir {
         let disk = &*self.disk;
         let (segments, empty_segments) = select_segments(disk, log, log_start).map_err(LogError::io(log))?;
 
-        // Without compaction, a gap means that Kafka itself has lost records.
-        let gaps = find_gaps(disk, log, &segments)?;
-        if let Some(Gap { offsets, .. }) = gaps.first().filter(|_| !is_compacted) {
-            let problem = format!("the records from offset {} up to {} are missing", offsets.start, offsets.end);
+        // Without compaction, a gap means that Kafka itself has lost records, or that a base offset is corrupt.
+        let (gaps, before_last_batch) = find_gaps(disk, log, &segments)?;
+        let first_gap = gaps.first().map(|gap| &gap.offsets).unwrap_or(&before_last_batch);
+        if !is_compacted && !first_gap.is_empty() {
+            let problem = format!("the records from offset {} up to {} are missing", first_gap.start, first_gap.end);
             return Err(bad_copy_error(log, problem));
         }
 
@@ -192,13 +193,15 @@ fn select_segments(disk: &dyn Disk, log: &Path, log_start: Offset) -> io::Result
     Ok((kept, empty))
 }
 
-/// Verifies every batch, and returns the gaps between the segments.
+/// Verifies every batch. Returns the gaps between the segments, and the unused offsets right before the last batch.
+/// Those are the only sign of a corrupt base offset in that batch, because no other batch follows it.
 ///
 /// Kafka was stopped cleanly, so even an invalid end of the last segment shows damage. Recovery would take it for an
 /// incomplete write, and truncate it.
-fn find_gaps(disk: &dyn Disk, log: &Path, segments: &[SegmentFile]) -> Result<Vec<Gap>, LogError> {
+fn find_gaps(disk: &dyn Disk, log: &Path, segments: &[SegmentFile]) -> Result<(Vec<Gap>, Range<Offset>), LogError> {
     let epochs = read_epochs(disk, log).map_err(LogError::io(log))?;
     let mut last_batch_epoch = None;
+    let mut before_last_batch = Range::default();
     let mut gaps = Vec::new();
     for (index, (base, path)) in segments.iter().enumerate() {
         let following = segments.get(index + 1);
@@ -208,6 +211,7 @@ fn find_gaps(disk: &dyn Disk, log: &Path, segments: &[SegmentFile]) -> Result<Ve
         while let Some(header) = read_valid_header(&mut scan, end..limit).map_err(LogError::io(path))? {
             let describe = |defect| format!("the batch at byte {} is invalid: {defect}", scan.position());
             let header = header.map_err(|defect| bad_copy_error(path, describe(defect)))?;
+            before_last_batch = end..header.base_offset;
             end = header.next_offset();
             last_batch_epoch = Some(header.leader_epoch);
             scan.skip(&header);
@@ -222,7 +226,7 @@ fn find_gaps(disk: &dyn Disk, log: &Path, segments: &[SegmentFile]) -> Result<Ve
         };
         gaps.push(Gap { offsets: end..*next, segment: path.clone(), position: scan.position(), epoch });
     }
-    Ok(gaps)
+    Ok((gaps, before_last_batch))
 }
 
 /// Like [`BatchScanner::ordered_header`], but also verifies the batch's checksum.

@@ -339,7 +339,7 @@ pub struct StrayTopic {
     pub starts: BTreeMap<PartitionIndex, Offset>,
     /// Whether a log may begin with deleted records, because nothing confirms its start offset.
     pub has_unknown_start: bool,
-    /// What is wrong with the first log that was copied from Kafka and differs from its list of segments.
+    /// The defect of the first log that was copied from Kafka and differs from its list of segments.
     pub copy_error: Option<String>,
 }
 

@@ -197,7 +197,7 @@ impl DirectoryQueue {
     pub fn set_position(&self, position: usize) {
         self.0.send_if_modified(|pending| {
             pending.position = position;
-            false // nobody waits for this
+            false // no task waits for this change
         });
     }
 

@@ -327,6 +327,17 @@ fn a_copy_with_an_invalid_batch_is_refused_unchanged() {
 }
 
 #[test]
+fn a_copy_whose_last_batch_has_a_corrupt_base_offset_is_refused_by_the_import() {
+    let migration = Migration::new();
+    migration.copy_partition(0);
+    let mut batches = migration.read_segment(0);
+    batches[RECORDS - 1].assign(Offset(6), LeaderEpoch(0));
+    let parts: Vec<&[u8]> = batches.iter().flat_map(Batch::parts).map(|part| &part[..]).collect();
+    fs::write(migration.segment_path(0), parts.concat()).unwrap();
+    assert_offline(&migration.start_with_policy("delete"), "the records from offset 4 up to 6 are missing");
+}
+
+#[test]
 fn a_second_copy_from_kafka_does_not_inherit_the_end_of_the_first() {
     let migration = copy_with_gaps();
     let node = migration.start_with_policy("compact");

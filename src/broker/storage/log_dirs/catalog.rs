@@ -39,7 +39,7 @@ pub(super) struct Entry {
     pub offsets: SavedOffsets,
     /// Whether `offsets.log_start` is only a lower bound, so that the log may begin with records that were deleted.
     pub is_start_unknown: bool,
-    /// Whether this process has told the controller that the copy is a stray whose start is unknown.
+    /// Whether this process has reported the copy to the controller as a stray whose start is unknown.
     pub is_start_reported: bool,
     /// How a copy from Kafka differed from its list of segments when this process started.
     pub copy_error: Option<Arc<str>>,

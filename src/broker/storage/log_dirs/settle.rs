@@ -248,8 +248,8 @@ impl LogDirs {
                     self.catalog().update(id, |entry| entry.manifest = manifest);
                 }
 
-                // The controller adopts a stray with an unknown start only if the operator allows that. Nobody is asked
-                // about any other copy, such as that of a restored topic.
+                // The controller adopts a stray with an unknown start only if the operator allows that. That consent
+                // does not cover any other copy, such as that of a restored topic.
                 if entry.manifest.is_import_pending && entry.is_start_reported {
                     dir.retry_with_spare(|| files.accept_start(&log.path, entry.offsets.log_start))?;
                 }
