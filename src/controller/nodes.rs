@@ -198,7 +198,7 @@ fn find_disconnected(draft: &Draft<'_>) -> Vec<NodeId> {
     unfenced.filter(|node| !(draft.env.is_connected)(node)).map(|node| node.id).collect()
 }
 
-/// Plans the removal of a fenced node from the ISR.
+/// Plans the removal from the ISR of a node that is fenced or shutting down.
 fn plan_departure(partition: &Partition, node: NodeId, disconnected: &[NodeId]) -> ChangePlan {
     let mut plan = ChangePlan::new(partition, Election::Keep);
     if partition.is_in(node, plan.isr) {
@@ -249,11 +249,11 @@ pub(super) fn shut_down(draft: &mut Draft<'_>, node: NodeId, epoch: BrokerEpoch)
         NodeState::Active => {
             draft.record(MetadataRecord::NodeShuttingDown { node, epoch });
             let nodes = draft.image().nodes().clone();
+            let disconnected = find_disconnected(draft);
             update_hosted(draft, node, |_, _, partition| {
-                let isr = partition.state.isr.without(partition.only(node));
-                let has_active = partition.members(isr).any(|other| nodes.is_active(other));
-                (has_active && isr != partition.state.isr)
-                    .then(|| ChangePlan { isr, ..ChangePlan::new(partition, Election::Keep) })
+                let plan = plan_departure(partition, node, &disconnected);
+                let has_active = partition.members(plan.isr).any(|other| nodes.is_active(other));
+                (has_active && plan.isr != partition.state.isr).then_some(plan)
             });
             // An election may have been waiting for this node's report.
             elections::retry_leaderless(draft, node);
