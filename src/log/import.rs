@@ -46,8 +46,10 @@ struct Gap {
 }
 
 impl LogDir {
-    pub(crate) fn has_segment_list(&self, log: &Path) -> bool {
-        self.disk.open(&log.join(SIZES_FILE), OpenMode::Read).is_ok()
+    /// Looks for the list by its name, so that one that cannot be opened still marks the log as a copy.
+    pub(crate) fn has_segment_list(&self, log: &Path) -> Result<bool, LogError> {
+        let entries = self.disk.list(log).map_err(LogError::io(log))?;
+        Ok(entries.iter().any(|entry| entry.name == Path::new(SIZES_FILE)))
     }
 
     /// Removes the list of an imported log, so that the log is not taken for a new copy if it loses its manifest.

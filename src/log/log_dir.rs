@@ -198,10 +198,11 @@ impl LogDir {
     }
 
     /// Reads the start offsets of partitions that were copied from Kafka. Those that begin with their first segment are
-    /// not listed. A missing or malformed file lists nothing, which is safe because `confirm_start` checks each offset.
-    pub(crate) fn read_kafka_starts(&self) -> Result<StartOffsets, LogError> {
-        let bytes = self.read(KAFKA_STARTS_FILE)?.unwrap_or_default();
-        Ok(parse_start_offsets(&self.path.join(KAFKA_STARTS_FILE), &bytes).unwrap_or_default())
+    /// not listed. A malformed file lists nothing, which is safe because `confirm_start` checks each offset. Returns
+    /// `None` if there is no such file.
+    pub(crate) fn read_kafka_starts(&self) -> Result<Option<StartOffsets>, LogError> {
+        let bytes = self.read(KAFKA_STARTS_FILE)?;
+        Ok(bytes.map(|bytes| parse_start_offsets(&self.path.join(KAFKA_STARTS_FILE), &bytes).unwrap_or_default()))
     }
 
     /// Durably replaces the checkpoint. This also syncs the log directory.

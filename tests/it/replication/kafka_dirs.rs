@@ -271,6 +271,14 @@ fn assert_offline(node: &Node, expected: &str) {
     node.log_dirs.close_all();
 }
 
+/// Checks the reason why the node's only stray cannot be adopted.
+#[track_caller]
+fn assert_reported(node: &Node, expected: &str) {
+    let strays = node.log_dirs.watch_strays().borrow().clone().unwrap();
+    let errors: Vec<_> = strays.values().filter_map(|stray| stray.copy_error.as_ref()).collect();
+    assert!(matches!(errors[..], [error] if error.contains(expected)), "{errors:?}");
+}
+
 #[test]
 fn gaps_between_kafkas_segments_are_closed_only_if_the_topic_is_compacted() {
     let migration = copy_with_gaps();
@@ -426,9 +434,36 @@ fn a_first_copy_that_lacks_its_manifest_is_compared_with_its_list() {
     let migration = copy_with_gaps();
     fs::remove_file(migration.copy_path().join("partition.metadata")).unwrap();
     fs::remove_file(migration.segment_path(4)).unwrap();
-    let strays = migration.start().log_dirs.watch_strays().borrow().clone().unwrap();
-    let errors: Vec<_> = strays.values().filter_map(|stray| stray.copy_error.as_ref()).collect();
-    assert!(matches!(errors[..], [error] if error.contains("4.log was not copied")), "{errors:?}");
+    assert_reported(&migration.start(), "4.log was not copied");
+}
+
+#[test]
+fn a_first_copy_that_lacks_both_its_manifest_and_its_list_is_recognised_by_kafkas_checkpoint() {
+    let migration = Migration::new();
+    migration.copy_partition(0);
+    fs::write(migration.root.path().join("a/log-start-offset-checkpoint"), "0\n0\n").unwrap();
+    fs::remove_file(migration.copy_path().join("partition.metadata")).unwrap();
+    fs::remove_file(migration.copy_path().join(SIZES_FILE)).unwrap();
+
+    // The first start writes a manifest, which must not make the copy look complete to the second.
+    for _ in 0..2 {
+        let node = migration.start();
+        assert_reported(&node, "segment-sizes is missing or empty");
+        node.log_dirs.close_all();
+    }
+}
+
+#[test]
+fn a_first_copy_whose_list_cannot_be_opened_is_refused() {
+    let migration = Migration::new();
+    migration.copy_partition(0);
+    fs::remove_file(migration.copy_path().join("partition.metadata")).unwrap();
+
+    // A link to itself cannot be opened, even by root.
+    let list = migration.copy_path().join(SIZES_FILE);
+    fs::remove_file(&list).unwrap();
+    std::os::unix::fs::symlink(SIZES_FILE, list).unwrap();
+    assert_reported(&migration.start(), SIZES_FILE);
 }
 
 #[test]

@@ -8,7 +8,8 @@
 //!   first leader epoch gives its start offset. If the whole checkpoint is lost, nothing gives the start of its remote
 //!   records, so the next recovery needs a decision about them.
 //! - A directory without a readable manifest gets it back from the line with its name. If there is none, it gets a new
-//!   topic id, so that it is kept as a stray and can be adopted.
+//!   topic id, so that it is kept as a stray and can be adopted. On a disk that has Kafka's checkpoint, it then counts
+//!   as a copy from Kafka.
 //! - A directory with neither a manifest nor records is not a log. It is left alone, unless it has only a log's files.
 //! - A directory that may have been copied from Kafka takes its start offset from Kafka's checkpoint, if its own files
 //!   confirm that offset. Otherwise its start is unknown, which prevents its adoption, and the next scan tries again.
@@ -42,6 +43,8 @@ pub(super) struct DiskContents {
     pub other_bootstrap: Option<BootstrapId>,
     saved: Vec<Entry>,
     starts_without_copy: RecalledStarts,
+    /// Whether Kafka's checkpoint was found. It is read only if a directory may have been copied from Kafka.
+    has_kafka_checkpoint: bool,
     found: Vec<FoundLog>,
 }
 
@@ -109,7 +112,13 @@ pub(super) fn read_disk(
             Err(error) if error.is_retriable() => return Err(error),
             manifest => manifest.unwrap_or(FoundManifest::Unreadable),
         };
-        let has_segment_list = !matches!(manifest, FoundManifest::Valid(_)) && files.has_segment_list(&log.path);
+        let has_segment_list = match manifest {
+            FoundManifest::Valid(_) => false,
+            _ => match files.has_segment_list(&log.path) {
+                Err(error) if error.is_retriable() => return Err(error),
+                has_list => has_list.unwrap_or(false),
+            },
+        };
         let found = FoundLog { disk, disk_user, log, stray_topic, manifest, kafka_start: None, has_segment_list };
         contents.found.push(found);
     }
@@ -123,7 +132,8 @@ impl DiskContents {
         if !self.found.iter().any(FoundLog::may_be_foreign) {
             return Ok(());
         }
-        let starts = files.read_kafka_starts()?;
+        let Some(starts) = files.read_kafka_starts()? else { return Ok(()) };
+        self.has_kafka_checkpoint = true;
         for found in self.found.iter_mut().filter(|found| found.may_be_foreign()) {
             found.kafka_start = starts.get(&(found.log.topic.clone(), found.log.partition)).copied();
         }
@@ -157,8 +167,7 @@ pub(super) fn build_catalog(
         !scan.claim(found, |entry| entry.disk == found.disk && found.may_be(entry) && !has_other_files())
     });
     for found in unmatched {
-        let last_run = disks[found.disk].run.as_ref();
-        if let Err(error) = scan.add_unlisted(&found, last_run) {
+        if let Err(error) = scan.add_unlisted(&found, &disks[found.disk]) {
             let path = found.log.path.display();
             warn!(event = "partition.unreadable", %path, %error, "failed to read a directory; it is left as it is");
         }
@@ -298,7 +307,8 @@ impl Scan<'_> {
     }
 
     /// Adds a directory that no checkpoint lists.
-    fn add_unlisted(&mut self, found: &FoundLog, last_run: Option<&RunStamp>) -> Result<(), LogError> {
+    fn add_unlisted(&mut self, found: &FoundLog, contents: &DiskContents) -> Result<(), LogError> {
+        let last_run = contents.run.as_ref();
         let files = &self.dirs[found.disk].files;
         let path = &found.log.path;
         match files.occupant(path)? {
@@ -321,7 +331,10 @@ impl Scan<'_> {
         let is_duplicate = siblings.any(|(_, entry)| found.has_identity_of(entry));
         drop(siblings);
         let manifest = found.valid_manifest().filter(|_| !is_duplicate);
-        let manifest = manifest.unwrap_or_else(|| Manifest::unknown(topic, found.log.partition));
+        let mut manifest = manifest.unwrap_or_else(|| Manifest::unknown(topic, found.log.partition));
+
+        // An interrupted copy from Kafka can lack both files that identify it. Kafka's checkpoint is copied first.
+        manifest.is_import_pending |= contents.has_kafka_checkpoint && found.manifest == FoundManifest::Unreadable;
 
         // A log that the last run created after its last checkpoint has no line yet, and the offsets of a new log are
         // right for it. Any other directory has an unknown past.
