@@ -451,6 +451,13 @@ fn a_first_copy_that_lacks_both_its_manifest_and_its_list_is_recognised_by_kafka
         assert_reported(&node, "segment-sizes is missing or empty");
         node.log_dirs.close_all();
     }
+
+    // The copy has got another topic id, so the guide replaces it as a whole.
+    fs::remove_dir_all(migration.root.path().join("a/stray")).unwrap();
+    migration.copy_partition(0);
+    let strays = migration.start().log_dirs.watch_strays().borrow().clone().unwrap();
+    assert_eq!(Vec::from_iter(strays.keys()), [&TOPIC]);
+    assert_eq!(migration.adopt(), Offset(0));
 }
 
 #[test]
