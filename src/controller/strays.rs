@@ -176,8 +176,9 @@ fn check_copies(topic: TopicId, holders: &[(NodeId, &StrayTopic)]) -> Result<(),
     let mut errors = holders.iter().filter_map(|(node, stray)| Some((node, stray.copy_error.as_ref()?)));
     let Some((node, error)) = errors.next() else { return Ok(()) };
     Err(RejectionCode::PolicyViolation.because(format!(
-        "node {node} cannot import {error}: copy the missing files from Kafka to that directory, which is under \
-         stray/{topic}, and restart the node. See \"If a copy lacks records\" in docs/coming-from-kafka.md"
+        "node {node} cannot import {error}: that directory is under stray/{topic}. If Dohle has ever written to it, do \
+         not overwrite it with Kafka's files. To repair it, see \"If a copy lacks records\" in \
+         docs/coming-from-kafka.md"
     )))
 }
 
