@@ -5,6 +5,7 @@
 use crate::base::ids::{LogState, NodeId, PartitionIndex};
 use crate::controller::{Verdict, WaitReason, awaited_brokers, evaluate_leaderless};
 use crate::metadata::Image;
+use crate::metadata::nodes::LogReport;
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
 
@@ -68,9 +69,15 @@ pub(super) fn explain_verdict(image: &Image, located: Located<'_>, verdict: Verd
 }
 
 /// Returns the state of the log that `node` has reported since the partition lost its leader.
-pub(super) fn reported_state(image: &Image, (topic, index, partition): Located<'_>, node: NodeId) -> Option<LogState> {
+pub(super) fn reported_state(image: &Image, located: Located<'_>, node: NodeId) -> Option<LogState> {
+    find_report(image, located, node).map(|report| report.state)
+}
+
+/// Returns the report that `node` has made since the partition lost its leader.
+pub(super) fn find_report<'a>(image: &'a Image, located: Located<'_>, node: NodeId) -> Option<&'a LogReport> {
+    let (topic, index, partition) = located;
     let report = image.nodes().get(node)?.log_reports.get(&(topic.id, index))?;
-    (report.leader_epoch == partition.state.leader_epoch).then_some(report.state)
+    (report.leader_epoch == partition.state.leader_epoch).then_some(report)
 }
 
 /// Returns a hint that leads to the reason why the replica on `node` is not available.

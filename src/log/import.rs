@@ -52,10 +52,11 @@ impl LogDir {
         Ok(entries.iter().any(|entry| entry.name == Path::new(SIZES_FILE)))
     }
 
-    /// Removes the list of an imported log, so that the log is not taken for a new copy if it loses its manifest.
+    /// Durably removes the list of an imported log, which would otherwise be taken for a new copy at the next start.
     pub(crate) fn remove_segment_list(&self, log: &Path) -> Result<(), LogError> {
         let path = log.join(SIZES_FILE);
-        self.disk.remove_file(&path).map_err(LogError::io(path))
+        self.disk.remove_file(&path).map_err(LogError::io(path))?;
+        SegmentDir::new(self.disk.clone(), log).sync()
     }
 
     /// Fails unless a closed log has the segments that Kafka had, apart from the changes of an interrupted import.

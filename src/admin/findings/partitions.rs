@@ -223,7 +223,15 @@ fn name_nodes_without_log(state: &ClusterState, mut finding: Finding, example: L
         return finding;
     }
     let names = list_nodes(&nodes);
-    finding.sentence = format!("{} The log was not there when {names} started.", finding.sentence);
+
+    // A missing log has an end only if another log has taken its place.
+    let is_replaced =
+        |id: &NodeId| election_wait::find_report(&state.image, example, *id).is_some_and(|it| it.end.is_some());
+    let cause = match nodes.iter().all(is_replaced) {
+        true => format!("On {names}, the log was replaced, for example by a rebuild or by a new copy from Kafka."),
+        false => format!("The log was not there when {names} started."),
+    };
+    finding.sentence = format!("{} {cause}", finding.sentence);
 
     // A caller who may describe only a topic must not learn the paths of a node.
     if finding.resource != Resource::Cluster {

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::Bytes;
-use dohle::base::ids::{LeaderEpoch, Offset, PartitionEpoch};
+use dohle::base::ids::{LeaderEpoch, LogState, Offset, PartitionEpoch};
 use dohle::metadata::configs::ConfigScope;
 use dohle::metadata::partitions::{PartitionState, ReplicaSet};
 use dohle::metadata::record::PartitionChange;
@@ -20,6 +20,8 @@ use super::node::{
 };
 use crate::cluster::Cluster;
 use crate::health::{dohle, join_words, json, wait_for_output, wait_for_sample};
+use crate::kafka_api::WireClient;
+use crate::process::poll_until;
 
 const RECORDS: usize = 5;
 const SIZES_FILE: &str = "segment-sizes";
@@ -587,6 +589,56 @@ fn a_copy_that_replaces_a_log_that_dohle_has_created_is_checked_and_imported() {
     assert_eq!((ends.log_start, ends.end), (Offset(2), Offset(RECORDS as i64)));
 }
 
+#[test]
+fn a_copy_that_arrives_after_its_partition_was_adopted_counts_as_a_missing_log() {
+    for (has_checkpoint, has_second_start) in [(true, false), (true, true), (false, false), (false, true)] {
+        let migration = Migration::new();
+        migration.copy_partition(0);
+        let node = migration.start_and_adopt();
+        lead_and_append(&node.replica(TOPIC), 1, 1);
+        node.log_dirs.close_all();
+
+        migration.copy_partition(0);
+        if !has_checkpoint {
+            fs::remove_file(migration.root.path().join("a/checkpoint")).unwrap();
+        }
+        // A start that never reaches the controller has already replaced Kafka's manifest.
+        if has_second_start {
+            drop(Setup::new(migration.root.path(), &["a"]).open(&dohle::host::world()).unwrap());
+        }
+        for _ in 0..2 {
+            let node = migration.start_with_policy("delete");
+            let state = node.log_dirs.state_of(&node.replica(TOPIC));
+            assert_eq!(state, LogState::Missing, "checkpoint: {has_checkpoint}, second start: {has_second_start}");
+            node.log_dirs.close_all();
+        }
+    }
+}
+
+#[test]
+fn a_copy_that_spares_dohles_manifest_is_checked_and_counts_as_a_missing_log() {
+    let migration = Migration::new();
+    migration.copy_partition(0);
+    migration.start_and_adopt().log_dirs.close_all();
+
+    // `cp --update` keeps the manifest, because it is newer than Kafka's.
+    let manifest = migration.copy_path().join("partition.metadata");
+    let imported = fs::read(&manifest).unwrap();
+    migration.copy_partition(0);
+    fs::write(manifest, imported).unwrap();
+    let node = migration.start_with_policy("delete");
+    assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Missing);
+    assert!(!migration.copy_path().join(SIZES_FILE).exists(), "the copy should have been imported");
+}
+
+#[test]
+fn a_copy_whose_node_restarts_before_the_import_does_not_count_as_a_missing_log() {
+    let migration = copy_with_gaps();
+    assert_offline(&migration.start_and_adopt(), "are missing");
+    let node = migration.start_with_policy("compact");
+    assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Truncated);
+}
+
 /// Starts a real node with the copy of `migration`, and returns the directory in which it has set the copy aside.
 fn start_cluster_with_copy(migration: &Migration) -> (Cluster, PathBuf) {
     let move_copy = |_, data: &Path| {
@@ -597,6 +649,76 @@ fn start_cluster_with_copy(migration: &Migration) -> (Cluster, PathBuf) {
     wait_for_output(&cluster, 1, "stray list", 0, NAME);
     let stray = cluster.data_directory(1).join(format!("log/stray/{TOPIC}/{NAME}-0"));
     (cluster, stray)
+}
+
+/// Starts a real node that adopts the copy of `migration`, appends one record to it, and stops.
+fn adopt_and_append(migration: &Migration) -> Cluster {
+    let (mut cluster, _) = start_cluster_with_copy(migration);
+    wait_for_output(&cluster, 1, &format!("stray adopt {TOPIC} --partitions 1"), 0, NAME);
+    WireClient::connect(cluster.kafka(1)).produce(TOPIC.0, 0, b"only in Dohle");
+    cluster.stop(1);
+    cluster
+}
+
+#[track_caller]
+fn assert_end_offset(cluster: &Cluster, topic: &str, expected: usize) {
+    let find_end = || json(cluster, 1, &format!("topic describe {topic}"))["partitions"][0]["end_offset"].as_u64();
+    poll_until(&format!("{topic} ends at offset {expected}"), find_end, |end| *end == Some(expected as u64));
+}
+
+#[test]
+fn a_log_that_was_replaced_with_kafkas_files_leads_only_after_an_unclean_election() {
+    let migration = Migration::new();
+    migration.copy_partition(0);
+    let mut cluster = adopt_and_append(&migration);
+
+    migration.copy_partition(0);
+    let replica = cluster.partition_dir(1, &format!("{NAME}-0"));
+    fs::remove_dir_all(&replica).unwrap();
+    assert!(Command::new("mv").arg(migration.copy_path()).arg(replica).status().unwrap().success());
+    cluster.restart(1);
+    wait_for_output(&cluster, 1, "status", 0, "whose log is missing). On node 1, the log was replaced");
+    assert!(cluster.log(1).iter().any(|line| line.contains("partition.replaced_by_copy")));
+
+    let (code, text) = dohle(&cluster, 1, &format!("partition elect {NAME}-0 --unclean --yes"));
+    assert!(code == Some(0) && join_words(&text).contains(&format!("records from offset {RECORDS} on")), "{text}");
+    assert_end_offset(&cluster, NAME, RECORDS);
+}
+
+/// Follows "Why strays remain" in `docs/recovery-background.md`.
+#[test]
+fn an_adopted_log_that_loses_its_identity_can_be_rescued_and_its_partition_stays_offline() {
+    let migration = Migration::new();
+    migration.copy_partition(0);
+    let mut cluster = adopt_and_append(&migration);
+    let log_dir = cluster.data_directory(1).join("log");
+    let kafka_checkpoint = log_dir.join("log-start-offset-checkpoint");
+    fs::write(&kafka_checkpoint, "0\n0\n").unwrap();
+    fs::remove_file(log_dir.join(format!("{NAME}-0/partition.metadata"))).unwrap();
+    fs::remove_file(log_dir.join("checkpoint")).unwrap();
+
+    // Returns the directory of the only stray, and the command that adopts it.
+    let find_stray = |cluster: &Cluster, name: &str| {
+        wait_for_output(cluster, 1, "stray list", 0, name);
+        let topic_dirs = fs::read_dir(log_dir.join("stray")).unwrap().map(Result::unwrap);
+        let mut strays = topic_dirs.map(|dir| (dir.path().join(format!("{name}-0")), dir.file_name()));
+        let (path, id) = strays.find(|(path, _)| path.exists()).unwrap();
+        (path, format!("stray adopt --partitions 1 --name rescued {}", id.display()))
+    };
+    cluster.restart(1);
+    let (stray, adopt) = find_stray(&cluster, NAME);
+    wait_for_output(&cluster, 1, &adopt, 5, "segment-sizes is missing");
+
+    cluster.stop(1);
+    fs::rename(stray, log_dir.join("rescued-0")).unwrap();
+    fs::remove_file(log_dir.join("rescued-0/partition.metadata")).unwrap();
+    fs::remove_file(kafka_checkpoint).unwrap();
+    cluster.restart(1);
+    wait_for_output(&cluster, 1, &find_stray(&cluster, "rescued").1, 0, "rescued");
+    assert_end_offset(&cluster, "rescued", RECORDS + 1);
+
+    // Nothing shows whether the rescued log is complete, so the original partition must go on reporting a loss.
+    wait_for_output(&cluster, 1, "status", 0, "whose log is missing");
 }
 
 #[test]

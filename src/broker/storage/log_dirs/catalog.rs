@@ -41,6 +41,8 @@ pub(super) struct Entry {
     pub is_start_unknown: bool,
     /// Whether this process has reported the copy to the controller as a stray whose start is unknown.
     pub is_start_reported: bool,
+    /// Whether the last run has already listed these files as a copy from Kafka that awaits its import.
+    pub is_known_copy: bool,
     /// How a copy from Kafka differed from its list of segments when this process started.
     pub copy_error: Option<Arc<str>>,
     pub state: LogState,
@@ -120,6 +122,7 @@ impl Entry {
             offsets: SavedOffsets::default(),
             is_start_unknown: false,
             is_start_reported: false,
+            is_known_copy: false,
             copy_error: None,
             state: manifest.state,
             shutdown: LastShutdown::Crash,

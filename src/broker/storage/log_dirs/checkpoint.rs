@@ -197,6 +197,7 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     let manifest = Manifest { generation: generation.parse().ok()?, is_import_pending, ..manifest };
     let mut entry = Entry::new(manifest, (*name).into(), disk, Place::Gone);
     entry.is_start_unknown = is_start_unknown;
+    entry.is_known_copy = is_import_pending;
     entry.state = LogState::named(state)?;
     entry.shutdown = SHUTDOWNS.iter().find(|(_, name)| name == shutdown)?.0;
 

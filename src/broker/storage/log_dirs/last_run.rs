@@ -125,6 +125,7 @@ impl LogDirs {
         // Draw the conclusions from the last run while its record still exists.
         {
             let mut catalog = self.catalog();
+            self.note_late_copies(&mut catalog, image);
             self.assess_copies(&mut catalog, image, is_node_outdated);
             self.note_absent_copies(&mut catalog, image, is_node_outdated);
         }
@@ -180,6 +181,31 @@ impl LogDirs {
                      does not know of that; see docs/recovery-background.md for how to repeat the deletion"
                 );
             }
+        }
+    }
+
+    /// Marks a copy from Kafka as a missing log if it has arrived after its partition was adopted.
+    ///
+    /// Such a copy has none of the records that this cluster has committed, and may have overwritten the log that had
+    /// them. Like any other replacement, it must not lead unless an operator accepts that loss.
+    fn note_late_copies(&self, catalog: &mut Catalog, image: &Image) {
+        let is_late = |entry: &Entry| {
+            let (topic, index) = entry.key();
+            let is_new_copy = entry.manifest.is_import_pending && !entry.is_known_copy;
+            is_new_copy && image.topic_or_restorable(topic).is_some_and(|topic| topic.partition(index).is_some())
+        };
+        let late: Vec<CopyId> = catalog.iter().filter(|(_, entry)| is_late(entry)).map(|(id, _)| id).collect();
+        for id in late {
+            catalog.update(id, |entry| {
+                entry.distrust(LogState::Missing);
+                warn!(
+                    event = "partition.replaced_by_copy",
+                    topic = &*entry.name,
+                    partition = %entry.manifest.partition,
+                    "found a new copy from Kafka for an adopted partition. It lacks whatever was written to Dohle, so \
+                     it counts as a missing log. See docs/coming-from-kafka.md"
+                );
+            });
         }
     }
 

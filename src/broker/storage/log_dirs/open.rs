@@ -183,8 +183,8 @@ impl LogDirs {
 
         let manifest = Manifest { is_import_pending: false, ..entry.manifest };
         dir.retry_with_spare(|| manifest.write(&*dir.gate, &path))?;
-        self.catalog().update(id, |entry| entry.manifest = manifest);
         dir.files.remove_segment_list(&path)?;
+        self.catalog().update(id, |entry| entry.manifest = manifest);
         let path = path.display();
         info!(event = "partition.imported", %path, closed_gaps, "took over a log from Kafka");
         Ok(())

@@ -59,7 +59,7 @@ struct FoundLog {
     manifest: FoundManifest,
     /// The start offset in Kafka's checkpoint, if the directory may have been copied from Kafka.
     kafka_start: Option<Offset>,
-    /// Whether the directory lacks Dohle's manifest, and has the list of segments that belongs to a copy from Kafka.
+    /// Whether the directory has the list of segments that belongs to a copy from Kafka.
     has_segment_list: bool,
 }
 
@@ -112,12 +112,9 @@ pub(super) fn read_disk(
             Err(error) if error.is_retriable() => return Err(error),
             manifest => manifest.unwrap_or(FoundManifest::Unreadable),
         };
-        let has_segment_list = match manifest {
-            FoundManifest::Valid(_) => false,
-            _ => match files.has_segment_list(&log.path) {
-                Err(error) if error.is_retriable() => return Err(error),
-                has_list => has_list.unwrap_or(false),
-            },
+        let has_segment_list = match files.has_segment_list(&log.path) {
+            Err(error) if error.is_retriable() => return Err(error),
+            has_list => has_list.unwrap_or(false),
         };
         let found = FoundLog { disk, disk_user, log, stray_topic, manifest, kafka_start: None, has_segment_list };
         contents.found.push(found);
@@ -238,14 +235,15 @@ impl FoundLog {
 
     /// Returns whether Kafka may have created the directory. An earlier start can have replaced its manifest.
     fn may_be_foreign(&self) -> bool {
-        self.valid_manifest()
-            .is_none_or(|manifest| manifest.generation == Generation::UNKNOWN || manifest.is_import_pending)
+        let is_foreign = |manifest: Manifest| manifest.generation == Generation::UNKNOWN || manifest.is_import_pending;
+        self.has_segment_list || self.valid_manifest().is_none_or(is_foreign)
     }
 
     /// Returns whether the directory is a copy from Kafka that has not been imported. `entry` is its line.
     fn is_import_pending(&self, entry: &Entry) -> bool {
+        // An import removes the list. If it is back, Kafka's files were copied over the log and spared its manifest.
         if let FoundManifest::Valid(manifest) = self.manifest {
-            return manifest.is_import_pending;
+            return manifest.is_import_pending || self.has_segment_list;
         }
 
         // An incomplete copy can lack its list or Kafka's manifest, so either is enough. But a manifest that Dohle has
@@ -398,6 +396,9 @@ impl Scan<'_> {
 
     /// Checks a copy that has not been imported, and replaces its offsets with those that its files show.
     fn inspect_kafka_copy(&self, found: &FoundLog, entry: &mut Entry) {
+        // A directory without Dohle's manifest has replaced the one that its line describes.
+        entry.is_known_copy &= found.valid_manifest().is_some();
+
         let files = &self.dirs[found.disk].files;
         if let Err(error) = files.compare_with_list(&found.log.path) {
             // The copy is about to be set aside, so the report must not name its current path.
@@ -438,7 +439,7 @@ impl Scan<'_> {
         }
 
         match found.valid_manifest().filter(|_| found.has_identity_of(&entry)) {
-            Some(manifest) => entry.manifest = manifest,
+            Some(manifest) => entry.manifest = Manifest { is_import_pending, ..manifest },
             None => {
                 let path = found.log.path.display();
                 let topic_id = entry.manifest.topic;
