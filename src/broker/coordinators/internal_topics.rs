@@ -83,8 +83,8 @@ impl Coordinators<'_> {
         Ok(())
     }
 
-    /// Chooses an internal topic's replication factor: the configured value, capped at the number of active brokers.
-    /// First waits briefly for more brokers to become active, if the cluster is known to have more.
+    /// Chooses an internal topic's replication factor: the configured value, capped at the number of active brokers
+    /// that accept new replicas. First waits briefly for more brokers, if the cluster is known to have more.
     async fn choose_replication_factor(self, topic: &InternalTopic) -> Result<i16, SubmitError> {
         let configured = usize::try_from(self.broker.settings().number(topic.replicas)).unwrap_or(1);
         let max_wait = INTERNAL_TOPIC_TIMEOUT;
@@ -94,7 +94,10 @@ impl Coordinators<'_> {
         let has_enough = |image: &Arc<Image>| active_brokers(image) >= configured.min(voters.max(known));
         let max_wait = INTERNAL_TOPIC_BROKER_WAIT;
         drop(timeout(max_wait, images.wait_for(has_enough)).await);
-        let replicas = active_brokers(&self.broker.image()).clamp(1, configured.max(1));
+
+        // The controller would reject a factor that counts a drained or cordoned broker, and so would every retry.
+        let available = self.broker.image().nodes().assignable().filter(|node| node.is_active()).count();
+        let replicas = available.clamp(1, configured.max(1));
         Ok(i16::try_from(replicas).unwrap_or(i16::MAX))
     }
 

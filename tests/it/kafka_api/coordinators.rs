@@ -28,6 +28,7 @@ use dohle::record::BatchBuilder;
 use super::admin::{create, topic, wait_until_settled};
 use super::wire::{WireClient, batch, framed, now};
 use crate::cluster::Cluster;
+use crate::health::json;
 use crate::process::{TIMEOUT, poll_until};
 
 const GROUP: &str = "readers";
@@ -67,6 +68,15 @@ fn no_broker_is_the_coordinator_before_the_internal_topic_exists() {
     assert_eq!(wire.call(4, &heartbeat).error_code, ErrorCode::NotCoordinator);
     let end = EndTxnRequest { transactional_id: "till".into(), committed: true, ..Default::default() };
     assert_eq!(wire.call(1, &end).error_code, ErrorCode::NotCoordinator);
+}
+
+#[test]
+fn an_internal_topic_is_created_while_a_broker_is_drained() {
+    let cluster = Cluster::start(3, &[]);
+    json(&cluster, 1, "status --wait --brokers 3");
+    json(&cluster, 1, "node drain 3 --leaders-only");
+    assert_ne!(group_coordinator(cluster.kafka(1), GROUP), 3);
+    assert_eq!(json(&cluster, 1, "topic describe __consumer_offsets")["summary"]["replication_factor"], 2);
 }
 
 #[test]
