@@ -13,7 +13,6 @@ use dohle::kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequest
 use dohle::kafka_wire::{ErrorCode, Text};
 use tokio::time::Instant;
 
-use super::groups::SESSION_TIMEOUT;
 use super::members::{
     GROUP, GroupSession, Member, REBALANCE_MS, REQUEST_TIMEOUT, SESSION_MS, SLOW_REQUEST_TIMEOUT, check_code,
 };
@@ -80,7 +79,7 @@ impl Member<'_> {
             &self.id,
             generation,
             &assigned,
-            sent + SESSION_TIMEOUT,
+            self.renew_session(sent),
         ));
         Ok(assigned)
     }
@@ -90,7 +89,7 @@ impl Member<'_> {
         let request = HeartbeatRequest { group_id: GROUP, generation_id, member_id, ..Default::default() };
         let sent = Instant::now();
         check_code("Heartbeat", session.coordinator.call(&request, REQUEST_TIMEOUT).await?.error_code)?;
-        self.cluster.group().on_heartbeat(self.slot, sent + SESSION_TIMEOUT);
+        self.cluster.group().on_heartbeat(self.slot, self.renew_session(sent));
         Ok(())
     }
 }

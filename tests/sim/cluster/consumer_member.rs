@@ -12,7 +12,7 @@ use dohle::kafka_wire::messages::consumer_group_heartbeat::{
 use tokio::time::Instant;
 
 use super::TOPIC;
-use super::groups::{Positions, SESSION_TIMEOUT};
+use super::groups::Positions;
 use super::members::{GROUP, GroupSession, Member, REBALANCE_MS, REQUEST_TIMEOUT, check_code};
 
 /// The member epochs that a heartbeat carries to join or leave the group.
@@ -90,7 +90,7 @@ impl Member<'_> {
     pub fn record_assignment(&self, session: &GroupSession, owned: &BTreeSet<PartitionIndex>, sent: Instant) {
         let owned: Vec<_> = owned.iter().copied().collect();
         let result =
-            self.cluster.group().on_assigned(self.slot, &self.id, session.generation, &owned, sent + SESSION_TIMEOUT);
+            self.cluster.group().on_assigned(self.slot, &self.id, session.generation, &owned, self.renew_session(sent));
         self.cluster.check(result);
     }
 

@@ -7,9 +7,11 @@
 //! In the transactional workload, members also process the records and commit their offsets in the same transaction as
 //! the results (KIP-447). A partition's next owner must then wait until the previous owner's transaction has ended.
 
+use std::cell::Cell;
 use std::time::Duration;
 
-use dohle::base::ids::{Offset, PartitionIndex, Uuid};
+use dohle::base::ids::{NodeId, Offset, PartitionIndex, Uuid};
+use dohle::broker::CONSUMER_OFFSETS;
 use dohle::client::{BrokerConnection, ClientError, Consumer, FetchedRecords, KafkaCluster as Client, TopicPartition};
 use dohle::kafka_wire::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
 use dohle::kafka_wire::messages::offset_commit::{
@@ -75,6 +77,8 @@ async fn run_slot(cluster: &Cluster, client: &Client, slot: usize, rng: SharedRn
             id: Text::default(),
             knows_task_epochs: false,
             writer: None,
+            coordinator: Cell::new(None),
+            renewed_at: Cell::new(Instant::now()),
         };
         member.run().await;
         cluster.group().on_unassigned(slot);
@@ -111,6 +115,10 @@ pub(super) struct Member<'a> {
     pub knows_task_epochs: bool,
     /// The member's transactional producer. `None` if this simulation run does not test transactions.
     writer: Option<TxnWriter<'a>>,
+    /// The node that the member has last connected to as its coordinator.
+    coordinator: Cell<Option<NodeId>>,
+    /// The send time of the last request that certainly renewed the session, or else the member's start.
+    renewed_at: Cell<Instant>,
 }
 
 /// A member's state from the time it joins the group until it must rejoin.
@@ -189,7 +197,23 @@ impl<'a> Member<'a> {
     pub async fn find_coordinator(&self) -> Result<BrokerConnection, ClientError> {
         let found = find_coordinator(self.client, GROUP_KEY_TYPE, &GROUP).await?;
         self.client.refresh(&[Text::from_static(TOPIC)]).await?;
-        self.client.dial(found).await
+        let connection = self.client.dial(found).await?;
+        self.coordinator.set(Some(found));
+        Ok(connection)
+    }
+
+    /// Returns the earliest end of the session, given that a request that was sent at `sent` has just succeeded.
+    ///
+    /// As in Kafka, a coordinator that has been replaced without knowing it still accepts heartbeats. They renew
+    /// nothing, because its successor counts each session from its own start.
+    pub fn renew_session(&self, sent: Instant) -> Instant {
+        let images = self.cluster.hosts.iter().filter_map(|host| Some(host.node()?.broker.image()));
+        let newest = images.max_by_key(|image| image.applied()).unwrap_or_default();
+        let partition = newest.topics().named(CONSUMER_OFFSETS.name).and_then(|it| it.partition(PartitionIndex(0)));
+        if partition.and_then(|partition| partition.state.leader) == self.coordinator.get() {
+            self.renewed_at.set(sent);
+        }
+        self.renewed_at.get() + SESSION_TIMEOUT
     }
 
     /// Fetches the committed offsets of these partitions, retrying briefly while a transactional commit is pending.

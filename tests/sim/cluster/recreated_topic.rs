@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use dohle::base::ids::{Offset, PartitionIndex, TopicId};
-use dohle::client::{ClientError, KafkaCluster as Client, Producer, TopicSpec};
+use dohle::client::{KafkaCluster as Client, Producer, TopicSpec};
 use dohle::kafka_wire::Text;
 use dohle::kafka_wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use dohle::record::Batch;
@@ -48,6 +48,8 @@ pub struct RecreatedTopic {
 }
 
 struct ExpectedContents {
+    /// The topic that has acknowledged the records.
+    topic: TopicId,
     generation: u32,
     end: Offset,
     /// The latest value of each key that is not deleted.
@@ -67,11 +69,19 @@ pub async fn create_and_delete(cluster: &Cluster, client: &Client, rng: SharedRn
         }
         let producer = Producer::new(client, OPTIONS);
         let mut values = BTreeMap::new();
+        let mut topics = BTreeSet::new();
         let max_rounds = *rng.pick(&[6, 6, 20]);
         for _ in 0..rng.between(2, max_rounds) {
-            if is_over() || !write(cluster, &producer, &rng, generation, &mut values).await {
+            if is_over() {
                 break;
             }
+            cluster.recreated().expected = None;
+            let Some(end) = write(client, &producer, &rng, generation, &mut values, &mut topics).await else { break };
+
+            // As in Kafka, a broker that has not learned of a deletion still accepts records for the deleted topic. If
+            // it has taken some of these records, no single topic has all of them.
+            let (Some(&topic), 1) = (topics.first(), topics.len()) else { break };
+            cluster.recreated().expected = Some(ExpectedContents { topic, generation, end, values: values.clone() });
             sleep(Duration::from_millis(rng.between(300, 1_500))).await;
         }
         if !is_over() {
@@ -97,29 +107,34 @@ async fn delete(client: &Client) {
     drop(client.call(&request, TIMEOUT).await);
 }
 
-/// Writes random records and stores the expected topic contents. Returns false if a send failed, which leaves the
-/// contents unknown.
+/// Writes random records, applies them to `values`, and adds the ids that have acknowledged them to `topics`. Returns
+/// the offset after the last record, or `None` if a send failed, which leaves the contents unknown.
 async fn write(
-    cluster: &Cluster,
+    client: &Client,
     producer: &Producer,
     rng: &SharedRng,
     generation: u32,
     values: &mut BTreeMap<Bytes, Bytes>,
-) -> bool {
-    cluster.recreated().expected = None;
+    topics: &mut BTreeSet<TopicId>,
+) -> Option<Offset> {
     let deliveries = (0..rng.between(10, 100)).map(|_| {
         let key = Bytes::from([&generation.to_be_bytes()[..], &[rng.below(KEYS) as u8]].concat());
         let value = rng.chance(70).then(|| Bytes::from(vec![rng.below(256) as u8; rng.between(8, 600) as usize]));
         let delivery = producer.send(&Text::from_static(NAME), PartitionIndex(0), Some(key.clone()), value.clone());
-        async move { Ok::<_, ClientError>((delivery.await?, key, value)) }
+        async move {
+            // The producer accepts a response only if it has the topic id that the client has cached.
+            let offset = delivery.await.ok()?;
+            Some((offset, client.topic(NAME)?.id, key, value))
+        }
     });
-    let Ok(mut written) = join_all(deliveries).await.into_iter().collect::<Result<Vec<_>, _>>() else { return false };
+    let mut written = join_all(deliveries).await.into_iter().collect::<Option<Vec<_>>>()?;
     written.sort();
-    let Some((last, ..)) = written.last() else { return true };
-    let end = last.plus(1);
-    written.into_iter().for_each(|(_, key, value)| apply_record(values, key, value));
-    cluster.recreated().expected = Some(ExpectedContents { generation, end, values: values.clone() });
-    true
+    let end = written.last()?.0.plus(1);
+    for (_, topic, key, value) in written {
+        topics.insert(topic);
+        apply_record(values, key, value);
+    }
+    Some(end)
 }
 
 fn apply_record(values: &mut BTreeMap<Bytes, Bytes>, key: Bytes, value: Option<Bytes>) {
@@ -146,7 +161,8 @@ impl RecreatedTopic {
             let records = read_records(host, &partition.dir());
             let may_lead = monitor.must_be_complete(i, NAME, PartitionIndex(0));
             let result = self.check_topic_id(topic.id, &records).and_then(|()| check_compacted(&records, cleaned_to));
-            let result = result.and_then(|()| if may_lead { self.check_latest_values(&records) } else { Ok(()) });
+            let check_values = |()| if may_lead { self.check_latest_values(topic.id, &records) } else { Ok(()) };
+            let result = result.and_then(check_values);
             violations.extend(result.err().map(|reason| format!("log {NAME}-0 on {}: {reason}", host.name)));
         }
         violations
@@ -163,8 +179,8 @@ impl RecreatedTopic {
         Ok(())
     }
 
-    fn check_latest_values(&self, records: &[DiskRecord]) -> Result<(), String> {
-        let Some(expected) = &self.expected else { return Ok(()) };
+    fn check_latest_values(&self, topic: TopicId, records: &[DiskRecord]) -> Result<(), String> {
+        let Some(expected) = self.expected.as_ref().filter(|it| it.topic == topic) else { return Ok(()) };
         let mut values = BTreeMap::new();
         for record in records.iter().filter(|record| (&record.key[..]).get_u32() == expected.generation) {
             apply_record(&mut values, record.key.clone(), record.value.clone());

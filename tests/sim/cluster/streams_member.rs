@@ -25,7 +25,7 @@ use dohle::kafka_wire::{ErrorCode, Text};
 use tokio::time::{Instant, sleep};
 
 use super::consumer_member::{JOIN_EPOCH, LEAVE_EPOCH};
-use super::groups::{Positions, SESSION_TIMEOUT};
+use super::groups::Positions;
 use super::members::{GROUP, GroupSession, Member, REQUEST_TIMEOUT, check_code};
 use super::tasks::{Task, Tasks, process_of};
 use super::{Phase, TOPIC};
@@ -213,7 +213,7 @@ impl Member<'_> {
     /// Records and checks the member's tasks. `sent` is the send time of the last heartbeat, from which the session
     /// timeout is counted.
     fn record_tasks(&self, session: &GroupSession, sent: Instant) {
-        let result = self.cluster.group().tasks.on_assigned(self.slot, &session.tasks, sent + SESSION_TIMEOUT);
+        let result = self.cluster.group().tasks.on_assigned(self.slot, &session.tasks, self.renew_session(sent));
         self.cluster.check(result);
         self.record_assignment(session, &session.tasks.inputs(), sent);
     }
