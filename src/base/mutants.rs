@@ -160,6 +160,8 @@ pub enum Mutant {
     ReplacedCoordinatorAccepted,
     /// Planted bug: a coordinator that is cut off holds its responses back for as long as one with a slow disk.
     IsolatedCoordinatorWaits,
+    /// Planted bug: a group coordinator returns stable offsets without proof that it has not been replaced.
+    OutdatedOffsetsReturned,
     /// Planted bug: a restarted node reports that it has caught up as soon as it serves clients.
     CatchUpSkipped,
     /// Planted bug: a mirrored partition does not index the source's aborted transactions.
@@ -185,7 +187,7 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    pub const ALL: [Self; 86] = [
+    pub const ALL: [Self; 87] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -261,6 +263,7 @@ impl Mutant {
         Self::TombstoneNotAwaited,
         Self::ReplacedCoordinatorAccepted,
         Self::IsolatedCoordinatorWaits,
+        Self::OutdatedOffsetsReturned,
         Self::CatchUpSkipped,
         Self::CopiedAbortsIgnored,
         Self::PromotionLeavesTransactionsOpen,

@@ -612,6 +612,7 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::TombstoneNotAwaited
         | Mutant::RemovedLogGoesOn
         | Mutant::ReplacedCoordinatorAccepted
+        | Mutant::OutdatedOffsetsReturned
         | Mutant::CatchUpSkipped
         | Mutant::IsolatedCoordinatorWaits => Suite::Accidents,
         Mutant::TopicIdNotAuthorized

@@ -42,6 +42,8 @@ pub struct GroupCoordinatorShard {
     pub(super) deleted_at: Option<Offset>,
     /// The log offset of the latest record that has committed or deleted an offset of any group.
     pub(super) last_offset_record: Option<Offset>,
+    /// The time and the log offset of the latest record that serves as a proof of leadership (`offsets/fetch.rs`).
+    pub(super) last_proof: Option<(Millis, Offset)>,
     pub(super) deleted_topics: DeletedTopics,
     /// For each mirror, the id that its next request must have (`offsets/copy.rs`).
     pub(super) mirror_tickets: BTreeMap<MirrorId, Uuid>,

@@ -43,7 +43,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 26] = [
+const SCENARIOS: [(&str, Scenario); 28] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -70,6 +70,8 @@ const SCENARIOS: [(&str, Scenario); 26] = [
     ("a rolling restart", rolling_restart::nodes_restart_as_soon_as_the_previous_one_has_caught_up),
     ("the controller dies before it replies", lost_replies::controller_dies_before_it_replies),
     ("a topic is created again during a compaction", compaction::topic_is_created_again_during_a_compaction),
+    ("a replaced coordinator gets an OffsetFetch", coordinators::replaced_coordinator_gets_an_offset_fetch),
+    ("offsets are fetched without a controller", coordinators::offsets_are_fetched_without_a_controller),
 ];
 
 /// The number of scenarios. Consecutive seeds cycle through them.

@@ -188,6 +188,11 @@ impl TestCluster<'_> {
         )
     }
 
+    /// Returns a client that has only one node as its bootstrap server.
+    pub fn client_of(&self, index: usize) -> KafkaCluster {
+        KafkaCluster::new(ClientRuntime::from(&self.new_world()), vec![format!("{}:9092", NAMES[index])], "test")
+    }
+
     pub fn run_client<T: 'static>(
         &mut self,
         description: &str,

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::keys::{id_or_zero, visible_name};
 use super::{CommittedOffset, DeletedTopics, GroupOffsets};
-use crate::base::ids::{TopicId, Uuid};
+use crate::base::ids::{Offset, TopicId, Uuid};
 use crate::base::mutants::Mutant;
-use crate::coordinator::Reply;
+use crate::base::time::Millis;
 use crate::coordinator::group::env::Env;
-use crate::coordinator::group::records::OffsetCommitValue;
+use crate::coordinator::group::records::{self, OffsetCommitKey, OffsetCommitValue, OffsetsRecord};
 use crate::coordinator::group::shard::GroupCoordinatorShard;
 use crate::coordinator::steps::{Budget, Page, entries_from};
+use crate::coordinator::{AppendError, Reply};
 use crate::kafka_wire::messages::offset_fetch::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponseGroup, OffsetFetchResponsePartitions,
     OffsetFetchResponseTopics,
@@ -59,6 +60,42 @@ impl GroupCoordinatorShard {
         };
         let response = OffsetFetchResponseGroup { group_id: request.group_id.clone(), topics, ..Default::default() };
         Reply { response: (response, next), after: offsets.map_or(self.deleted_at, |offsets| offsets.written_at) }
+    }
+
+    /// Like [`Self::fetch_offsets`] with `require_stable`, but the reply also waits for a record that is newer than the
+    /// request. A coordinator that has been replaced cannot commit one, so no successor can have had newer offsets.
+    pub(crate) fn fetch_offsets_with_proof(
+        &mut self,
+        env: &mut Env<'_>,
+        version: i16,
+        arrived_at: Millis,
+        request: &OffsetFetchRequestGroup,
+    ) -> Reply<(OffsetFetchResponseGroup, Option<Text>)> {
+        match self.append_proof(env, arrived_at) {
+            Ok(proof) => {
+                let Reply { response, after } = self.fetch_offsets(env, version, true, request, None);
+                Reply { response, after: after.max(Some(proof)) }
+            }
+            Err(error) => {
+                let group_id = request.group_id.clone();
+                let response = OffsetFetchResponseGroup { group_id, error_code: error.code(), ..Default::default() };
+                Reply::now((response, None))
+            }
+        }
+    }
+
+    /// Returns the log offset of a record that was appended after `arrived_at`. All earlier requests share it, because
+    /// a client that may only read could otherwise cause a write for each group that it names.
+    fn append_proof(&mut self, env: &mut Env<'_>, arrived_at: Millis) -> Result<Offset, AppendError> {
+        if let Some((_, proof)) = self.last_proof.filter(|(appended_at, _)| *appended_at > arrived_at) {
+            return Ok(proof);
+        }
+
+        // No offset can have this key, so its tombstone changes no state, and compaction removes it.
+        let key = OffsetCommitKey { group: Text::default(), topic: Text::default(), partition: -1 };
+        let proof = records::append(env.log, &env.owner, &[OffsetsRecord::OffsetCommit(key, None)])?;
+        self.last_proof = Some((env.now, proof));
+        Ok(proof)
     }
 }
 

@@ -2,9 +2,11 @@
 
 use super::harness::*;
 use crate::base::ids::ProducerId;
+use crate::base::time::Millis;
 use crate::coordinator::AppendError;
 use crate::coordinator::steps::Progress;
 use crate::kafka_wire::messages::join_group::JoinGroupResponse;
+use crate::kafka_wire::messages::offset_fetch::OffsetFetchRequestGroup;
 use crate::kafka_wire::{ErrorCode, Text};
 
 const DAY: u64 = 24 * 60 * 60 * 1000;
@@ -27,6 +29,30 @@ fn offset_becomes_visible_when_its_transaction_commits() {
     assert_eq!(shard.stable_offset(), Err(ErrorCode::UnstableOffsetCommit), "the marker was for another producer");
     shard.end_transaction(PRODUCER_1, false).unwrap();
     assert_eq!(shard.stable_offset(), Ok(4));
+}
+
+#[test]
+fn requests_share_a_proof_of_leadership_only_if_it_is_newer_than_they_are() {
+    let mut shard = TestShard::new();
+    shard.commit(None, 3);
+    let fetch = |shard: &mut TestShard, arrived_at: u64| {
+        let request = OffsetFetchRequestGroup { group_id: "g".into(), ..Default::default() };
+        shard.with(|groups, env| groups.fetch_offsets_with_proof(env, 9, Millis(arrived_at), &request))
+    };
+    let start = shard.now;
+    shard.advance(1);
+    let first = fetch(&mut shard, start).after;
+    assert_eq!(first, shard.log.records.last().map(|entry| entry.offset));
+    assert_eq!(fetch(&mut shard, start).after, first);
+    assert!(fetch(&mut shard, start + 1).after > first, "the proof may be from earlier in the same millisecond");
+
+    shard.log.error = Some(AppendError::NotAvailable);
+    assert_eq!(fetch(&mut shard, start + 1).response.0.error_code, ErrorCode::CoordinatorNotAvailable);
+    shard.log.error = None;
+
+    shard.fail_over();
+    assert_eq!(shard.stable_offset(), Ok(3));
+    assert_eq!(shard.groups.by_id.len(), 1, "replaying a proof must not create a group");
 }
 
 #[test]

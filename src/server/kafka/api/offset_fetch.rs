@@ -1,6 +1,10 @@
 //! OffsetFetch (9), versions 1-10. Returns the committed offsets of one group (v1-7) or several (v8+). Topics are
 //! identified by name up to v9 and by id in v10+. A null topic list (v2+) means all committed offsets.
 //!
+//! A coordinator can be replaced without knowing it, and an exactly-once application that started from its outdated
+//! offsets would process records twice. A request with `require_stable` therefore needs proof that this broker was
+//! still the coordinator after the request had arrived. The controller gives it, or else a committed record does.
+//!
 //! Errors: NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS and COORDINATOR_NOT_AVAILABLE per group (in v1, per
 //! partition), and the group and partition errors in `coordinator/group/offsets/fetch.rs`.
 //! GROUP_AUTHORIZATION_FAILED per group; TOPIC_AUTHORIZATION_FAILED per partition of a topic that the request names.
@@ -11,7 +15,9 @@ use std::rc::Rc;
 use tokio::task::yield_now;
 
 use crate::base::ids::TopicId;
+use crate::base::mutants::Mutant;
 use crate::base::steps::run_each;
+use crate::base::time::Millis;
 use crate::kafka_wire::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
     OffsetFetchResponse, OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
@@ -34,7 +40,14 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: OffsetFetchRequ
     let require_stable = request.require_stable;
     let groups = if version >= 8 { request.groups } else { vec![from_legacy(request.group_id, request.topics)] };
     let groups = dedup(groups, |group| group.group_id.clone());
-    let start = |group: OffsetFetchRequestGroup| fetch(&context, version, require_stable, group);
+
+    // With current metadata, a broker that has been replaced returns NOT_COORDINATOR.
+    let arrived_at = context.now();
+    let needs_proof = require_stable
+        && !Mutant::OutdatedOffsetsReturned.is_enabled()
+        && !Box::pin(context.sync_metadata_together()).await;
+    let proof_after = needs_proof.then_some(arrived_at);
+    let start = |group: OffsetFetchRequestGroup| fetch(&context, require_stable, proof_after, group);
     let skip = |group: OffsetFetchRequestGroup| OffsetFetchResponseGroup {
         group_id: group.group_id,
         error_code: SKIPPED,
@@ -47,12 +60,14 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: OffsetFetchRequ
     }
 }
 
+/// Fetches the offsets of one group. With `proof_after`, the coordinator must commit a record that is newer than that.
 fn fetch(
     context: &Rc<RequestContext>,
-    version: i16,
     require_stable: bool,
+    proof_after: Option<Millis>,
     mut request: OffsetFetchRequestGroup,
 ) -> impl Future<Output = OffsetFetchResponseGroup> + use<> {
+    let version = context.version();
     let group_id = request.group_id.clone();
     let topics = request.topics.clone();
     let submitted = context.authorize_group(&group_id).map(|()| {
@@ -61,8 +76,9 @@ fn fetch(
                 if version >= MIN_TOPIC_ID_VERSION { TopicRef::Id(topic.topic_id) } else { TopicRef::Name(&topic.name) }
             })
         });
-        let fetched = context.query_group(&group_id, move |groups, env| {
-            groups.fetch_offsets(env, version, require_stable, &request, None)
+        let fetched = context.query_group(&group_id, move |groups, env| match proof_after {
+            Some(arrived_at) => groups.fetch_offsets_with_proof(env, version, arrived_at, &request),
+            None => groups.fetch_offsets(env, version, require_stable, &request, None),
         });
         (denied, fetched)
     });

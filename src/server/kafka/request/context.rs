@@ -262,6 +262,11 @@ impl RequestContext {
         MetadataView::new(image, Rc::clone(&self.client.access), self.permission)
     }
 
+    /// See [`Broker::now`].
+    pub(crate) fn now(&self) -> Millis {
+        self.listener_context().raw_broker().now()
+    }
+
     /// See [`Broker::sync_metadata`].
     pub(crate) async fn sync_metadata(&self) -> bool {
         self.listener_context().raw_broker().sync_metadata().await
