@@ -619,7 +619,7 @@ fn a_copy_that_arrives_after_its_partition_was_adopted_counts_as_a_missing_log()
 fn a_copy_that_spares_dohles_manifest_is_checked_and_counts_as_a_missing_log() {
     let migration = Migration::new();
     migration.copy_partition(0);
-    migration.start_and_adopt().log_dirs.close_all();
+    drop(migration.start_and_adopt()); // a crash, after which the checkpoint still lists the import as pending
 
     // `cp --update` keeps the manifest, because it is newer than Kafka's.
     let manifest = migration.copy_path().join("partition.metadata");

@@ -396,8 +396,8 @@ impl Scan<'_> {
 
     /// Checks a copy that has not been imported, and replaces its offsets with those that its files show.
     fn inspect_kafka_copy(&self, found: &FoundLog, entry: &mut Entry) {
-        // A directory without Dohle's manifest has replaced the one that its line describes.
-        entry.is_known_copy &= found.valid_manifest().is_some();
+        // The line alone is not enough, because a crash can follow an import before the next checkpoint.
+        entry.is_known_copy &= found.valid_manifest().is_some_and(|manifest| manifest.is_import_pending);
 
         let files = &self.dirs[found.disk].files;
         if let Err(error) = files.compare_with_list(&found.log.path) {
