@@ -100,7 +100,7 @@ impl RequestContext {
     /// Like `call_group`, for a reply that holds data of the group. That data counts as memory of the request.
     ///
     /// One request can query many large groups, so each query waits while its principal is paused (`lock_time.rs`).
-    /// Later requests may overtake it then, so `act` must change nothing.
+    /// Later requests may overtake it then, so `act` must change nothing that they could observe.
     pub(crate) fn query_group<T, F>(
         &self,
         group: &str,
