@@ -207,8 +207,7 @@ impl<'a> Member<'a> {
     /// As in Kafka, a coordinator that has been replaced without knowing it still accepts heartbeats. They renew
     /// nothing, because its successor counts each session from its own start.
     pub fn renew_session(&self, sent: Instant) -> Instant {
-        let images = self.cluster.hosts.iter().filter_map(|host| Some(host.node()?.broker.image()));
-        let newest = images.max_by_key(|image| image.applied()).unwrap_or_default();
+        let newest = self.cluster.newest_image();
         let partition = newest.topics().named(CONSUMER_OFFSETS.name).and_then(|it| it.partition(PartitionIndex(0)));
         if partition.and_then(|partition| partition.state.leader) == self.coordinator.get() {
             self.renewed_at.set(sent);

@@ -231,6 +231,12 @@ impl Cluster {
         self.replaced_metadata.get()
     }
 
+    /// Returns the latest metadata that any running broker has applied.
+    pub fn newest_image(&self) -> Arc<Image> {
+        let images = self.hosts.iter().filter_map(|host| Some(host.node()?.broker.image()));
+        images.max_by_key(|image| image.applied()).unwrap_or_default()
+    }
+
     pub fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().expect("lock poisoned")
     }

@@ -16,7 +16,6 @@
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -240,17 +239,12 @@ impl TestTopic<'_> {
         self.cluster.workload.is_mixed && self.cluster.phase() <= Phase::Faults && self.rng.chance(percent)
     }
 
-    fn newest_image(&self) -> Arc<Image> {
-        let images = self.cluster.hosts.iter().filter_map(|host| Some(host.node()?.broker.image()));
-        images.max_by_key(|image| image.applied()).unwrap_or_default()
-    }
-
     /// Restores the topic in place of another one that is called `ALIAS`, and deletes it again. If a step is rejected,
     /// the restore that follows finds the reason.
     async fn replace_alias(&self) -> Result<(), Rejection> {
         let other = NewTopic { name: ALIAS.to_owned(), partitions: 1, replication_factor: 1, ..Default::default() };
         drop(self.submit(Command::CreateTopics(CreateTopics { topics: vec![other] })).await);
-        let replaced = self.newest_image().topics().named(ALIAS).map(|topic| topic.id);
+        let replaced = self.cluster.newest_image().topics().named(ALIAS).map(|topic| topic.id);
         let name = Some(ALIAS.to_owned());
         let restore = Command::RestoreTopic {
             topic: self.id,
@@ -267,7 +261,7 @@ impl TestTopic<'_> {
 
     /// Lets one broker drop its copy of the deleted topic, if all brokers have a complete one.
     async fn drop_one_copy(&self) {
-        let image = self.newest_image();
+        let image = self.cluster.newest_image();
         let deleted = image.restorable().get(self.id).filter(|deleted| deleted.dropped.is_empty());
         let Some(partition) = deleted.and_then(|deleted| deleted.topic.partition(PartitionIndex(0))) else { return };
         let holders: Vec<_> = partition.isr().collect();
@@ -285,7 +279,7 @@ impl TestTopic<'_> {
         let other = NewTopic { name: ALIAS.to_owned(), partitions: 1, replication_factor: 1, ..Default::default() };
         drop(self.submit(Command::CreateTopics(CreateTopics { topics: vec![other] })).await);
         let index = PartitionIndex(0);
-        let found = self.newest_image().topics().named(ALIAS).and_then(|it| {
+        let found = self.cluster.newest_image().topics().named(ALIAS).and_then(|it| {
             let replicas = &it.partition(index)?.replicas;
             (it.id != self.id && replicas.len() == 1).then(|| (it.id, replicas[0]))
         });
@@ -294,7 +288,7 @@ impl TestTopic<'_> {
         drop(self.submit(Command::DropDeletedCopies { node, topics: vec![(topic, vec![index])] }).await);
 
         let is_lost = {
-            let image = self.newest_image();
+            let image = self.cluster.newest_image();
             image.restorable().get(topic).is_some_and(|it| !it.lost_partitions(image.nodes()).is_empty())
         };
         let restore = |accepted_losses| Command::RestoreTopic {
@@ -435,7 +429,7 @@ impl TestTopic<'_> {
 
     /// Adopts the topic's logs. First deletes any earlier topic with its name that a recovery has brought back.
     async fn adopt(&self) -> Result<(), Rejection> {
-        let newest = self.newest_image();
+        let newest = self.cluster.newest_image();
         if let Some(earlier) = newest.topics().named(NAME).filter(|topic| topic.id != self.id) {
             self.has_met_earlier_topic.set(true);
             self.delete(earlier.id).await?;
