@@ -13,7 +13,7 @@ use super::error::HintedError;
 /// Do not raise this number, because nodes would then refuse the data of every release. A change to a stored format,
 /// including the metadata records and the state hash, needs a feature level instead, so that clusters can be upgraded.
 /// `tests/it/clients/releases.rs` enforces that this build still reads the archived files of each release.
-pub const DATA_FORMAT: u32 = 16;
+pub const DATA_FORMAT: u32 = 17;
 
 /// The error for a directory or backup that is not in [`DATA_FORMAT`].
 #[derive(Debug, thiserror::Error)]

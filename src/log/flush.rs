@@ -32,6 +32,8 @@ pub struct Flush {
     pub(super) sync_parent: bool,
     pub(super) dir_changes: u64,
     pub(super) end: Offset,
+    /// The checksum of the batch that ends at `end`, if it is known.
+    last_checksum: Option<u32>,
     pub(super) generation: u64,
     is_partial: bool,
 }
@@ -120,8 +122,12 @@ impl Log {
             return;
         }
 
+        if flush.end >= self.recovery_point {
+            self.recovery_point = flush.end;
+            self.flushed_checksum = flush.last_checksum;
+        }
+
         // A partial flush stops before the last segments, so it may not have reached the one that was truncated.
-        self.recovery_point = self.recovery_point.max(flush.end);
         self.has_unsynced_truncation &= flush.is_partial;
         self.unsynced_snapshots.retain(|at| !flush.snapshots.contains(at));
         for file in &flush.files {
@@ -208,6 +214,7 @@ impl Log {
             sync_parent: !self.is_dir_durable && !is_unused,
             dir_changes: self.dir_changes,
             end: self.segments.get(until).map_or(self.log_end, Segment::base),
+            last_checksum: self.last_checksum.filter(|_| !is_partial),
             generation: self.generation,
             is_partial,
         })

@@ -3,7 +3,7 @@
 //! It is stored in `partition.metadata`. Kafka's tools read the first two lines and ignore the others.
 //!
 //! ```text
-//! version: 0
+//! version:  0
 //! topic_id: Zm9yIHRoZSBleGFtcGxlIQ
 //! partition: 3
 //! generation: 41.7
@@ -11,6 +11,9 @@
 //! used by: dGhlIGJvb3RzdHJhcCBpZA
 //! crc: 1c291ca3
 //! ```
+//!
+//! Kafka writes a single space before the version. With two, a manifest that a crash has cut short cannot pass for
+//! Kafka's file, which marks its directory as a copy from Kafka.
 //!
 //! A manifest is written when its copy is created. Only its last user changes later. A copy from Kafka has the
 //! further line `import: pending`, until it is first opened.
@@ -25,6 +28,7 @@ use crate::base::ids::{BootstrapId, BrokerEpoch, LeaderEpoch, LogState, NodeId, 
 
 pub(crate) const MANIFEST_FILE: &str = "partition.metadata";
 const KAFKA_PREFIX: &str = "version: 0\ntopic_id: ";
+const OWN_PREFIX: &str = "version:  0\ntopic_id: ";
 const IMPORT_PENDING: &str = "import: pending\n";
 
 /// Identifies one copy of a replica's log among those that a broker has created. A later copy has a greater value. A
@@ -37,8 +41,23 @@ pub struct Generation {
 }
 
 impl Generation {
-    /// The generation of a copy that this broker did not create, or whose manifest was lost.
+    /// The generation of a copy whose manifest was lost.
     pub const UNKNOWN: Self = Self { run: BrokerEpoch(0), sequence: 0 };
+
+    /// Returns the generation for a copy from Kafka. The random number distinguishes it from any other copy.
+    pub(crate) fn foreign(random: u64) -> Self {
+        Self { sequence: random, ..Self::UNKNOWN }
+    }
+
+    /// Returns whether the copy is not known to have been created by a Dohle broker.
+    pub(crate) fn is_foreign(self) -> bool {
+        self.run == Self::UNKNOWN.run
+    }
+
+    /// Returns the value by which to order copies. Nothing is known about the order of foreign ones.
+    pub(crate) fn rank(self) -> Self {
+        if self.is_foreign() { Self::UNKNOWN } else { self }
+    }
 }
 
 impl fmt::Display for Generation {
@@ -78,7 +97,7 @@ pub struct Manifest {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FoundManifest {
     Valid(Manifest),
-    /// The file has only Kafka's two lines.
+    /// Kafka has written the file, so it has only the topic id.
     TopicOnly(TopicId),
     /// The file is missing, damaged, or was left unfinished by a crash.
     Unreadable,
@@ -107,7 +126,7 @@ impl Manifest {
     pub(super) fn encode(&self) -> String {
         let Self { topic, partition, generation, node, leader_epoch, state, last_user, is_import_pending } = self;
         let mut body = format!(
-            "{KAFKA_PREFIX}{topic}\npartition: {partition}\ngeneration: {generation}\n\
+            "{OWN_PREFIX}{topic}\npartition: {partition}\ngeneration: {generation}\n\
              created: node {node}, leader epoch {leader_epoch}, {}\n",
             state.name()
         );
@@ -117,7 +136,7 @@ impl Manifest {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let mut lines = text.strip_prefix(KAFKA_PREFIX)?.lines();
+        let mut lines = text.strip_prefix(OWN_PREFIX)?.lines();
         let topic = lines.next()?.parse().ok()?;
         let partition = PartitionIndex(lines.next()?.strip_prefix("partition: ")?.parse().ok()?);
         let generation = lines.next()?.strip_prefix("generation: ")?.parse().ok()?;
@@ -179,7 +198,7 @@ mod tests {
             let mut flipped = text.clone();
             flipped[position] ^= 1;
             assert_eq!(read(&flipped), FoundManifest::Unreadable, "byte {position} was changed");
-            assert!(!matches!(read(&text[..position]), FoundManifest::Valid(_)), "the file ends at byte {position}");
+            assert_eq!(read(&text[..position]), FoundManifest::Unreadable, "the file ends at byte {position}");
         }
     }
 }

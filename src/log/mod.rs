@@ -73,6 +73,9 @@ pub use epochs::{EpochStart, LogEpochEnd};
 mod txn_index;
 pub use txn_index::{AbortedSearch, TxnIndexCount};
 
+mod fingerprint;
+pub(crate) use fingerprint::Fingerprint;
+
 mod gate;
 pub use gate::{CallStats, DiskCall, DiskGate, DiskStats, SYNC_BOUNDS_SECONDS};
 

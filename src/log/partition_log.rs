@@ -62,6 +62,9 @@ pub struct Log {
     pub(super) log_start: Offset,
     pub(super) log_end: Offset,
     pub(super) recovery_point: Offset,
+    /// The checksums of the batches with the last record and with the last flushed one, if they are known.
+    pub(super) last_checksum: Option<u32>,
+    pub(super) flushed_checksum: Option<u32>,
     /// The offset up to which the log has been compacted.
     pub(super) cleaned_to: Offset,
     /// The offset up to which compaction, including an unfinished pass, may have rewritten the log.
@@ -116,6 +119,8 @@ impl Log {
             log_start: start,
             log_end: start,
             recovery_point: start,
+            last_checksum: None,
+            flushed_checksum: None,
             cleaned_to: start,
             cleaning_to: start,
             staged: Vec::new(),
@@ -268,6 +273,7 @@ impl Log {
             }
         };
         self.log_end = summary.last_offset.plus(1);
+        self.last_checksum = batches.last().map(|batch| batch.header().crc);
         for batch in batches {
             self.tail.push(batch);
         }

@@ -19,6 +19,7 @@
 //!
 //! The caller rebuilds its producer state through a [`ProducerVisitor`].
 
+mod aborts;
 mod first_epochs;
 pub(crate) mod last_copy;
 mod replay;
@@ -43,7 +44,7 @@ use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, File};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::mutants::Mutant;
-use crate::record::{BatchHeader, TxnOutcome};
+use crate::record::BatchHeader;
 
 /// The largest base offset that recovery accepts, far above any real offset. A batch's checksum does not cover its base
 /// offset, and a damaged value near `i64::MAX` would overflow offset arithmetic.
@@ -253,6 +254,9 @@ struct Recovery<'a> {
     is_after_corrupt_batch: bool,
     /// Whether the last valid batch has records, and starts beyond the end of the one before it.
     is_after_gap: bool,
+    /// The last valid batch, and the checksum of the valid batch with the last flushed record.
+    last_batch: Option<BatchHeader>,
+    flushed_checksum: Option<u32>,
     truncated: Option<TruncatedTail>,
 }
 
@@ -316,25 +320,10 @@ impl<'a> Recovery<'a> {
             unindexed_abort: None,
             is_after_corrupt_batch: false,
             is_after_gap: false,
+            last_batch: None,
+            flushed_checksum: None,
             truncated: None,
         })
-    }
-
-    /// Looks for a flushed segment that has lost its transaction index, or the end of it.
-    ///
-    /// Only a segment's batches show which entries its index needs, and scanning all segments would be slow. They are
-    /// scanned only if there are fewer entries than the checkpoint counted.
-    fn find_unindexed_abort(&mut self) -> Result<(), LogError> {
-        let RecoveryParams { shutdown, recovery_point, log_start, txn_indexes: saved } = self.params;
-        let found = TxnIndexCount::of(&self.segments, log_start..recovery_point);
-        let is_last_complete = shutdown != LastShutdown::CleanStop || found.in_last >= saved.in_last;
-        if is_last_complete && found.sealed >= saved.sealed {
-            return Ok(());
-        }
-        let flushed = self.segments.iter_mut().filter(|segment| segment.base() < recovery_point);
-        let mut markers = flushed.map(|segment| find_abort(segment, self.dir));
-        self.unindexed_abort = markers.find_map(Result::transpose).transpose()?;
-        Ok(())
     }
 
     fn validate(&mut self, files: &DirListing, now: WallMillis) -> Result<(), LogError> {
@@ -518,24 +507,13 @@ impl<'a> Recovery<'a> {
             self.epochs.add_batch(header.leader_epoch, header.base_offset, header.next_offset());
             self.is_after_gap = header.count > 0 && self.end.is_some_and(|end| end < header.base_offset);
             self.end = Some(header.next_offset());
+            self.last_batch = (!self.is_after_corrupt_batch).then_some(header);
+            if (header.base_offset..header.next_offset()).contains(&self.params.recovery_point.plus(-1)) {
+                self.flushed_checksum = self.last_batch.map(|batch| batch.crc);
+            }
             scan.skip(&header);
         }
         Ok(None)
-    }
-
-    /// Remembers a transaction marker that may be missing from the transaction index of the segment at `index`.
-    fn note_marker(&mut self, index: usize, scan: &mut BatchScanner, header: &BatchHeader) -> io::Result<()> {
-        let offset = header.base_offset;
-        if offset >= self.params.recovery_point {
-            self.first_marker.get_or_insert(offset);
-            return Ok(());
-        }
-        // After a crash, the checkpoint's count does not cover the segment that was still growing.
-        let is_uncounted = self.params.shutdown.may_have_lost_writes();
-        if is_uncounted && may_be_unindexed_abort(&self.segments[index], scan, header)? {
-            self.unindexed_abort = Some(self.unindexed_abort.map_or(offset, |earlier| earlier.min(offset)));
-        }
-        Ok(())
     }
 
     fn check_batch(&mut self, header: &BatchHeader) -> Result<(), BatchDefect> {
@@ -686,6 +664,8 @@ impl<'a> Recovery<'a> {
         // is not raised, because data that passed validation may still be only in the page cache.
         log.log_start = log.segments[0].base().max(self.params.log_start);
         log.recovery_point = self.params.recovery_point.min(end);
+        log.last_checksum = self.last_batch.filter(|batch| batch.next_offset() == end).map(|batch| batch.crc);
+        log.flushed_checksum = self.flushed_checksum;
         log.is_dir_durable = log.recovery_point > log.log_start; // a completed flush has synced the directory too
         log.snapshots = files.snapshots;
         log.start_files = files.start_files;
@@ -730,31 +710,6 @@ pub(super) fn ignore_retriable(stored: Result<(), LogError>) -> Result<(), LogEr
 
 fn lacks_index(files: &DirListing, base: Offset) -> bool {
     files.offset_indexes.binary_search(&base).is_err() || files.time_indexes.binary_search(&base).is_err()
-}
-
-/// Returns the offset of the first abort marker after a segment's transaction index ends. Stops at an invalid batch,
-/// which validation reports.
-fn find_abort(segment: &mut Segment, dir: &SegmentDir) -> Result<Option<Offset>, LogError> {
-    let path = dir.file_path(segment.base(), FileKind::Log);
-    let mut scan = BatchScanner::new(segment.open(dir)?, 0, segment.size());
-    segment.release(true);
-    while let Some(Ok(header)) = scan.header().map_err(LogError::io(&path))? {
-        if may_be_unindexed_abort(segment, &mut scan, &header).map_err(LogError::io(&path))? {
-            return Ok(Some(header.base_offset));
-        }
-        scan.skip(&header);
-    }
-    Ok(None)
-}
-
-fn may_be_unindexed_abort(segment: &Segment, scan: &mut BatchScanner, header: &BatchHeader) -> io::Result<bool> {
-    if segment.has_aborted_from(header.base_offset) {
-        return Ok(false);
-    }
-    Ok(match scan.marker(header)? {
-        Ok(marker) => marker.is_some_and(|marker| marker.outcome == TxnOutcome::Abort),
-        Err(_) => true,
-    })
 }
 
 fn offset_mismatch(base: Offset, end: Offset) -> BatchDefect {

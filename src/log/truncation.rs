@@ -75,7 +75,10 @@ impl Log {
     /// Lowers the recovery point to `offset`. Only a flush that starts afterwards can raise it again.
     pub(crate) fn lower_recovery_point(&mut self, offset: Offset) {
         self.generation += 1;
-        self.recovery_point = self.recovery_point.min(offset);
+        if offset < self.recovery_point {
+            self.recovery_point = offset;
+            self.flushed_checksum = None;
+        }
     }
 
     /// Returns the file position at which to truncate, if any, and the resulting log end offset. A batch that spans
@@ -134,7 +137,7 @@ impl Log {
     fn apply_truncation(&mut self, position: Option<u64>, end: Offset) -> Result<(), LogError> {
         // A flush or a compaction pass that is running has seen the old records, so its result must not be applied. A
         // staged swap goes first, because recovery would install it over the truncated segments.
-        self.generation += 1;
+        self.lower_recovery_point(end);
         self.drop_staged()?;
 
         // Remove the newest segment first, so that a process crash at any point leaves a log without a hole.
@@ -147,13 +150,13 @@ impl Log {
                 self.remove_segment(&segment)?;
             }
             last = self.segments[index].truncate(&self.dir, position, end, &self.options)?;
+            self.last_checksum = last.filter(|last| last.next_offset() == end).map(|last| last.crc);
         }
 
-        // Other records will take the removed offsets. They must not count as flushed or compacted, be read from the
-        // cache, or belong to a removed epoch.
+        // Other records will take the removed offsets. They must not count as compacted, be read from the cache, or
+        // belong to a removed epoch.
         self.log_end = end;
         self.log_start = self.log_start.min(end);
-        self.recovery_point = self.recovery_point.min(end);
         self.cleaned_to = self.cleaned_to.min(end);
         self.cleaning_to = self.cleaning_to.min(end);
         self.tail.truncate(end);
@@ -228,6 +231,7 @@ impl Log {
         self.tail.clear();
         self.epochs.clear();
         (self.log_start, self.log_end, self.recovery_point) = (offset, offset, offset);
+        (self.last_checksum, self.flushed_checksum) = (None, None);
         (self.cleaned_to, self.cleaning_to) = (offset, offset);
         ignore_retriable(self.write_epochs())
     }

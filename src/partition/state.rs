@@ -19,7 +19,7 @@ use crate::base::ids::{LeaderEpoch, LogEnd, MetadataIndex, NodeId, Offset, Parti
 use crate::base::ledger::{Charge, Owner};
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
-use crate::log::{Log, TxnIndexCount};
+use crate::log::{Fingerprint, Log, TxnIndexCount};
 use crate::metadata::mirrors::PartitionWriter;
 use crate::metadata::remote::RemoteLog;
 use crate::metadata::saved_start::{SavedStart, TieringPhase};
@@ -355,6 +355,11 @@ impl Partition {
     /// Returns the number of transaction index entries to checkpoint together with this range of flushed records.
     pub(crate) fn count_txn_indexes(&self, flushed: Range<Offset>) -> TxnIndexCount {
         self.lock().log.count_txn_indexes(flushed)
+    }
+
+    /// Returns the fingerprint to checkpoint together with this range of flushed records.
+    pub(crate) fn fingerprint(&self, flushed: Range<Offset>) -> Fingerprint {
+        self.lock().log.fingerprint(flushed)
     }
 
     /// Returns the leader epoch if this replica is the leader.

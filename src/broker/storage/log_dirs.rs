@@ -245,7 +245,7 @@ impl LogDirs {
     /// Returns the copies of a partition, and what `copies::classify` must know about each.
     fn describe_copies(&self, catalog: &Catalog, key: PartitionKey) -> (Vec<CopyId>, Vec<CopyInfo>) {
         let describe = |entry: &Entry| CopyInfo {
-            generation: entry.manifest.generation,
+            generation: entry.manifest.generation.rank(),
             created_in: entry.manifest.leader_epoch,
             access: self.access_of(entry),
             is_detached: self.is_detached(entry),
@@ -635,7 +635,7 @@ impl LogDirs {
                 *offsets = current;
             }
             offsets.high_watermark = offsets.high_watermark.min(to);
-            offsets.recovery_point = offsets.recovery_point.min(to);
+            offsets.lower_recovery_point(to);
             offsets.cleaned_to = offsets.cleaned_to.min(to);
         })
     }
@@ -646,7 +646,7 @@ impl LogDirs {
         self.expect_missed_sync(partition);
         self.change_offsets(partition, |offsets| {
             offsets.high_watermark = offsets.high_watermark.min(start);
-            offsets.recovery_point = Offset(0);
+            offsets.lower_recovery_point(Offset(0));
             offsets.log_start = start;
         })
     }

@@ -137,7 +137,7 @@ fn files_match_kafka_format() {
     let times = [&1002_i64.to_be_bytes()[..], &2_i32.to_be_bytes(), &1003_i64.to_be_bytes(), &3_i32.to_be_bytes()];
     assert_eq!(contents(&disk, "00000000000000000000.timeindex"), Some(times.concat()));
     assert_eq!(contents(&disk, "leader-epoch-checkpoint").as_deref(), Some(&b"0\n1\n0 0\n"[..]));
-    let metadata = b"version: 0\ntopic_id: BwcHBwcHBwcHBwcHBwcHBw\n";
+    let metadata = b"version:  0\ntopic_id: BwcHBwcHBwcHBwcHBwcHBw\n";
     assert!(contents(&disk, "partition.metadata").is_some_and(|bytes| bytes.starts_with(metadata)));
     assert_eq!(read_manifest(&disk), FoundManifest::Valid(manifest(7)));
 }

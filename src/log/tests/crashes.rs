@@ -21,7 +21,7 @@ use crate::log::{
     CleanerConfig, CleanerInput, CompactionStep, DeletedFiles, FoundManifest, LastShutdown, Log, LogError, LogOptions,
     Manifest, ReadRequest, RecoveredLog, RecoveryParams, TxnIndexCount,
 };
-use crate::log::{LogRead, ReadOutcome};
+use crate::log::{Fingerprint, LogRead, ReadOutcome};
 use crate::record::{Batch, BatchBuilder, EndTxnMarker, TxnOutcome};
 
 const TOPIC: TopicId = TopicId(Uuid([1; 16]));
@@ -68,6 +68,7 @@ pub(crate) struct Workload {
     max_end: Offset,
     /// The checkpointed offsets to use when the log is reopened.
     checkpoint: RecoveryParams,
+    fingerprint: Fingerprint,
     cleaned_to: Offset,
     epoch: i32,
     value: u32,
@@ -89,7 +90,23 @@ impl Workload {
         let (ends, transactions) = (BTreeMap::new(), BTreeMap::new());
         let (end, max_end, cleaned_to) = (Offset(0), Offset(0), Offset(0));
         let (epoch, value) = (0, 0);
-        Self { disk, rng, log, owner, history, ends, transactions, end, max_end, checkpoint, cleaned_to, epoch, value }
+        let fingerprint = Fingerprint::default();
+        Self {
+            disk,
+            rng,
+            log,
+            owner,
+            history,
+            ends,
+            transactions,
+            end,
+            max_end,
+            checkpoint,
+            fingerprint,
+            cleaned_to,
+            epoch,
+            value,
+        }
     }
 
     /// Performs one random operation on the log. Fails only if the disk fails.
@@ -164,13 +181,22 @@ impl Workload {
         let flush = self.log.begin_flush()?;
         flush.run()?;
         self.log.finish_flush(&flush);
-        self.checkpoint.recovery_point = self.log.recovery_point();
+        self.save_recovery_point();
         Ok(())
+    }
+
+    fn save_recovery_point(&mut self) {
+        self.checkpoint.recovery_point = self.log.recovery_point();
+        self.fingerprint = self.take_fingerprint();
+    }
+
+    fn take_fingerprint(&self) -> Fingerprint {
+        self.log.fingerprint(self.checkpoint.log_start..self.checkpoint.recovery_point)
     }
 
     fn compact(&mut self) -> Result<(), LogError> {
         let config = CleanerConfig { min_dirty_ppm: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 0 };
-        self.checkpoint.recovery_point = self.log.recovery_point();
+        self.save_recovery_point();
         let stable_end = self.owner.first_open().unwrap_or(self.end);
         let (now, producers) = (WallMillis(2_000), BTreeMap::new());
         let dirty = self.log.dirty_range(&config, stable_end, now)?;
@@ -213,7 +239,10 @@ impl Workload {
             return Ok(());
         }
         let safe = self.log.prepare_truncation(offset)?;
-        self.checkpoint.recovery_point = self.checkpoint.recovery_point.min(safe);
+        if safe < self.checkpoint.recovery_point {
+            self.checkpoint.recovery_point = safe;
+            self.fingerprint = Fingerprint::UNKNOWN;
+        }
         self.checkpoint.log_start = self.log.log_start();
         self.end = safe; // a crash during the truncation may leave the log ending here
         self.log.truncate_to(offset)?;
@@ -258,6 +287,7 @@ impl Workload {
         self.log.close()?.run()?;
         self.checkpoint.recovery_point = self.end;
         self.checkpoint.log_start = self.log.log_start();
+        self.fingerprint = self.take_fingerprint();
         self.open(LastShutdown::CleanStop).map(drop)
     }
 
@@ -276,6 +306,8 @@ impl Workload {
         let RecoveredLog { log, truncated, .. } =
             Log::open(disk, Path::new(DIR), OPTIONS, checkpoint, owner, WallMillis(0))?;
         self.log = log;
+        let flushed = self.checkpoint.log_start..self.checkpoint.recovery_point;
+        assert!(self.log.matches(self.fingerprint, flushed)?, "the log should match {:?}", self.fingerprint);
         self.epoch = self.epoch.max(self.log.epochs().last().map_or(0, |last| last.epoch.0));
         Ok(truncated.is_some())
     }
@@ -404,7 +436,7 @@ fn run_with_crash(seed: u64, call: usize, crash: CrashKind) -> Result<bool, Stri
     run.check(min_end)?;
     // The recovered log must support further operations.
     run.forget_from(run.log.log_end());
-    run.checkpoint.recovery_point = run.log.recovery_point();
+    run.save_recovery_point();
     for _ in 0..5 {
         run.step().map_err(|error| format!("after the crash: {error}"))?;
         run.check(run.end).map_err(|error| format!("after the crash: {error}"))?;

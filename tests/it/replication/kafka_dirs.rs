@@ -1,12 +1,14 @@
 //! Tests of a log directory that was filled with copies of Kafka's partition directories.
 
+mod replacements;
+
 use std::fs::{self, File};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::Bytes;
-use dohle::base::ids::{LeaderEpoch, LogState, Offset, PartitionEpoch};
+use dohle::base::ids::{LeaderEpoch, Offset, PartitionEpoch};
 use dohle::metadata::configs::ConfigScope;
 use dohle::metadata::partitions::{PartitionState, ReplicaSet};
 use dohle::metadata::record::PartitionChange;
@@ -563,80 +565,6 @@ fn a_first_segment_that_arrives_after_the_adoption_is_kept() {
     node.apply(&[MetadataRecord::PartitionsChanged { topic: TOPIC, changes }]);
     assert_offline(&node, "the files have changed since the node started");
     assert_eq!(migration.start_with_policy("delete").replica(TOPIC).log_ends().log_start, Offset(0));
-}
-
-#[test]
-fn a_replacement_for_a_refused_copy_is_checked_even_if_it_lacks_its_manifest() {
-    let migration = Migration::new();
-    migration.copy_partition(0);
-    fs::remove_file(migration.copy_path().join(SIZES_FILE)).unwrap();
-    assert_offline(&migration.start_with_policy("delete"), "segment-sizes is missing");
-    fs::remove_file(migration.copy_path().join("partition.metadata")).unwrap();
-    assert_offline(&migration.start_with_policy("delete"), "segment-sizes is missing");
-}
-
-#[test]
-fn a_copy_that_replaces_a_log_that_dohle_has_created_is_checked_and_imported() {
-    let migration = Migration::new();
-    migration.start_with_policy("compact").log_dirs.close_all();
-    fs::remove_dir_all(migration.copy_path()).unwrap();
-    migration.copy_partition(2);
-    migration.copy_checkpoint(2);
-    migration.split_into_segments(&[0..3, 4..5]);
-    assert_offline(&migration.start_with_policy("delete"), "the records from offset 3 up to 4 are missing");
-
-    let ends = migration.start_with_policy("compact").replica(TOPIC).log_ends();
-    assert_eq!((ends.log_start, ends.end), (Offset(2), Offset(RECORDS as i64)));
-}
-
-#[test]
-fn a_copy_that_arrives_after_its_partition_was_adopted_counts_as_a_missing_log() {
-    for (has_checkpoint, has_second_start) in [(true, false), (true, true), (false, false), (false, true)] {
-        let migration = Migration::new();
-        migration.copy_partition(0);
-        let node = migration.start_and_adopt();
-        lead_and_append(&node.replica(TOPIC), 1, 1);
-        node.log_dirs.close_all();
-
-        migration.copy_partition(0);
-        if !has_checkpoint {
-            fs::remove_file(migration.root.path().join("a/checkpoint")).unwrap();
-        }
-        // A start that never reaches the controller has already replaced Kafka's manifest.
-        if has_second_start {
-            drop(Setup::new(migration.root.path(), &["a"]).open(&dohle::host::world()).unwrap());
-        }
-        for _ in 0..2 {
-            let node = migration.start_with_policy("delete");
-            let state = node.log_dirs.state_of(&node.replica(TOPIC));
-            assert_eq!(state, LogState::Missing, "checkpoint: {has_checkpoint}, second start: {has_second_start}");
-            node.log_dirs.close_all();
-        }
-    }
-}
-
-#[test]
-fn a_copy_that_spares_dohles_manifest_is_checked_and_counts_as_a_missing_log() {
-    let migration = Migration::new();
-    migration.copy_partition(0);
-    drop(migration.start_and_adopt()); // a crash, after which the checkpoint still lists the import as pending
-
-    // `cp --update` keeps the manifest, because it is newer than Kafka's.
-    let manifest = migration.copy_path().join("partition.metadata");
-    let imported = fs::read(&manifest).unwrap();
-    migration.copy_partition(0);
-    fs::write(manifest, imported).unwrap();
-    let node = migration.start_with_policy("delete");
-    assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Missing);
-    assert!(!migration.copy_path().join(SIZES_FILE).exists(), "the copy should have been imported");
-}
-
-#[test]
-fn a_copy_whose_node_restarts_before_the_import_does_not_count_as_a_missing_log() {
-    let migration = copy_with_gaps();
-    assert_offline(&migration.start_and_adopt(), "are missing");
-    let node = migration.start_with_policy("compact");
-    assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Truncated);
 }
 
 /// Starts a real node with the copy of `migration`, and returns the directory in which it has set the copy aside.

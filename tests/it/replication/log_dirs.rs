@@ -194,8 +194,6 @@ fn a_partially_created_partition_is_deleted_before_it_is_created_elsewhere() {
     assert_eq!(dirs.locations(0), ["a"]);
 }
 
-/// Kafka writes only the first two lines of `partition.metadata`, without a final newline, so
-/// this test also covers that format.
 #[test]
 fn a_damaged_manifest_is_repaired_from_the_checkpoint() {
     let dirs = TestDirs::new();
@@ -209,7 +207,7 @@ fn a_damaged_manifest_is_repaired_from_the_checkpoint() {
     };
     let identity = read_identity().expect("the new manifest should be valid");
     let intact = std::fs::read(log.join("partition.metadata")).unwrap();
-    let by_kafka = format!("version: 0\ntopic_id: {TOPIC}").into_bytes();
+    let first_two_lines = intact.split_inclusive(|byte| *byte == b'\n').take(2).flatten().copied().collect();
 
     // Each start syncs several files, so this takes a sample. The manifest's unit test changes every byte.
     let damaged = (0..intact.len()).step_by(5).zip([0, b'A', 0xff].into_iter().cycle()).map(|(at, byte)| {
@@ -217,7 +215,7 @@ fn a_damaged_manifest_is_repaired_from_the_checkpoint() {
         damaged[at] = byte;
         damaged
     });
-    for bytes in damaged.chain([by_kafka, Vec::new()]) {
+    for bytes in damaged.chain([first_two_lines, Vec::new()]) {
         std::fs::write(log.join("partition.metadata"), &bytes).unwrap();
         let text = String::from_utf8_lossy(&bytes);
         assert_eq!(dirs.start(1).replica(TOPIC).log_ends().end, Offset(3), "{text:?}");

@@ -609,6 +609,10 @@ impl Driver {
 
     /// Returns whether an injected fault explains an error that the host `name` has logged.
     fn is_expected_error(&self, name: &str, message: &str) -> bool {
+        // No fault writes other valid records into a segment, so this error would be a false alarm.
+        if message.contains("partition.segments_replaced") {
+            return false;
+        }
         if self.tiering.as_ref().is_some_and(|tiering| tiering.is_expected_error(&self.cluster, message)) {
             return true;
         }

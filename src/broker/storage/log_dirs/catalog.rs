@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::base::ids::{BootstrapId, LogState, Offset, PartitionIndex, TopicId};
 use crate::broker::storage::copies::PartitionKey;
-use crate::log::{EndEstimate, LastShutdown, Manifest, TxnIndexCount};
+use crate::log::{EndEstimate, Fingerprint, LastShutdown, Manifest, TxnIndexCount};
 use crate::metadata::saved_start::SavedStart;
 use crate::partition::Partition;
 
@@ -98,6 +98,7 @@ pub(super) struct SavedOffsets {
     /// The start of a partition that is or was tiered, which the log's own files do not show.
     pub start: SavedStart,
     pub txn_indexes: TxnIndexCount,
+    pub fingerprint: Fingerprint,
 }
 
 impl SavedOffsets {
@@ -105,8 +106,17 @@ impl SavedOffsets {
     pub fn of(partition: &Partition) -> Self {
         let [high_watermark, recovery_point, log_start, cleaned_to] = partition.checkpoint();
         let txn_indexes = partition.count_txn_indexes(log_start..recovery_point);
+        let fingerprint = partition.fingerprint(log_start..recovery_point);
         let start = partition.saved_start();
-        Self { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes }
+        Self { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes, fingerprint }
+    }
+
+    /// Lowers the recovery point to `offset`, unless it is lower already.
+    pub fn lower_recovery_point(&mut self, offset: Offset) {
+        if offset < self.recovery_point {
+            self.recovery_point = offset;
+            self.fingerprint = Fingerprint::UNKNOWN;
+        }
     }
 }
 

@@ -5,8 +5,8 @@
 //! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash> [<broker id>...]
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
 //!     <high watermark> <cleaned to> <start> <its epoch> <phase>[@<origin of the start>]
-//!     <aborts in sealed segments> <aborts in the last segment> <origin> <end epoch>/<end offset>/<bytes>
-//!     [start-unknown] [import-pending]
+//!     <aborts in sealed segments> <aborts in the last segment> <bytes in sealed segments>[/<last checksum>]
+//!     <origin> <end epoch>/<end offset>/<bytes> [start-unknown] [import-pending]
 //! <topic id> <partition> <start> <its epoch> <phase>@<origin of the start>
 //! crc <checksum>
 //! ```
@@ -28,7 +28,7 @@ use crate::base::ids::{
     BootstrapId, BrokerEpoch, LeaderEpoch, LogEnd, LogState, MetadataIndex, NodeId, Offset, PartitionIndex,
 };
 use crate::broker::storage::copies::PartitionKey;
-use crate::log::{EndEstimate, LastShutdown, LogError, Manifest, TxnIndexCount};
+use crate::log::{EndEstimate, Fingerprint, LastShutdown, LogError, Manifest, TxnIndexCount};
 use crate::metadata::saved_start::{SavedStart, TieringPhase};
 
 /// The word that a checkpoint stores for each kind of shutdown. The words are part of the file format.
@@ -93,10 +93,14 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
     let name = if entry.name.contains(char::is_whitespace) { "?" } else { &entry.name };
     write!(text, "{name} {partition} {topic} {generation} {} {shutdown}", entry.state.name())?;
 
-    let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes } = entry.offsets;
+    let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes, fingerprint } =
+        entry.offsets;
     write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to}")?;
     encode_start(text, start, entry.start_origin)?;
-    write!(text, " {} {}", txn_indexes.sealed, txn_indexes.in_last)?;
+    write!(text, " {} {} {}", txn_indexes.sealed, txn_indexes.in_last, fingerprint.sealed_bytes)?;
+    if let Some(checksum) = fingerprint.last_checksum {
+        write!(text, "/{checksum:08x}")?;
+    }
     match entry.origin {
         Some(origin) => write!(text, " {origin}")?,
         None => text.push_str(" -"),
@@ -192,7 +196,7 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     let (line, is_start_unknown) = strip_flag(line, START_UNKNOWN);
     let fields: Vec<&str> = line.split(' ').collect();
     let [name, partition, topic, generation, state, shutdown, rest @ ..] = &fields[..] else { return None };
-    let [offsets @ .., leader_epoch, tier, sealed, in_last, origin, end] = rest else { return None };
+    let [offsets @ .., leader_epoch, tier, sealed, in_last, fingerprint, origin, end] = rest else { return None };
     let manifest = Manifest::unknown(topic.parse().ok()?, PartitionIndex(partition.parse().ok()?));
     let manifest = Manifest { generation: generation.parse().ok()?, is_import_pending, ..manifest };
     let mut entry = Entry::new(manifest, (*name).into(), disk, Place::Gone);
@@ -206,7 +210,9 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     let (start, start_origin) = parse_start(start, leader_epoch, tier)?;
     entry.start_origin = start_origin;
     let txn_indexes = TxnIndexCount { sealed: sealed.parse().ok()?, in_last: in_last.parse().ok()? };
-    entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes };
+    let fingerprint = parse_fingerprint(fingerprint)?;
+    entry.offsets =
+        SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes, fingerprint };
     if *origin != "-" {
         entry.origin = Some(origin.parse().ok()?);
     }
@@ -216,6 +222,14 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
         entry.bytes = Some(bytes.parse().ok()?);
     }
     Some(entry)
+}
+
+fn parse_fingerprint(text: &str) -> Option<Fingerprint> {
+    let (sealed_bytes, last_checksum) = match text.split_once('/') {
+        Some((bytes, checksum)) => (bytes, Some(u32::from_str_radix(checksum, 16).ok()?)),
+        None => (text, None),
+    };
+    Some(Fingerprint { sealed_bytes: sealed_bytes.parse().ok()?, last_checksum })
 }
 
 /// Returns `line` without `flag` at its end, and whether the flag was there.
@@ -237,8 +251,9 @@ mod tests {
         let offsets = SavedOffsets { recovery_point: Offset(8), high_watermark: Offset(7), ..SavedOffsets::default() };
         let deletion = SavedStart::after_tiering(LeaderEpoch(2), Offset(3));
         let start = deletion.outdating(MetadataIndex(5));
+        let fingerprint = Fingerprint { sealed_bytes: 90, last_checksum: Some(0xbeef) };
         let kept = Entry {
-            offsets: SavedOffsets { start, ..offsets },
+            offsets: SavedOffsets { start, fingerprint, ..offsets },
             manifest: Manifest { is_import_pending: true, ..manifest },
             is_start_unknown: true,
             shutdown: LastShutdown::CleanStop,

@@ -117,6 +117,21 @@ fn assess(entry: &mut Entry, evidence: Evidence) {
     entry.distrust(if evidence.is_same_boot { LogState::MaybeTruncated } else { LogState::Truncated });
 }
 
+/// Marks a copy from Kafka that has arrived after its partition was adopted as a missing log.
+///
+/// Such a copy has none of the records that this cluster has committed, and may have overwritten the log that had them.
+/// Like any other replacement, it must not lead unless an operator accepts that loss.
+fn distrust_late_copy(entry: &mut Entry) {
+    entry.distrust(LogState::Missing);
+    warn!(
+        event = "partition.replaced_by_copy",
+        topic = &*entry.name,
+        partition = %entry.manifest.partition,
+        "found a new copy from Kafka for an adopted partition. It lacks whatever was written to Dohle, so it counts as \
+         a missing log. See docs/coming-from-kafka.md"
+    );
+}
+
 impl LogDirs {
     /// Begins the run that `image` has registered as `me`. No log may be opened earlier. Blocks on disk I/O.
     pub fn begin_run(&self, image: &Image, me: &Node) {
@@ -125,7 +140,6 @@ impl LogDirs {
         // Draw the conclusions from the last run while its record still exists.
         {
             let mut catalog = self.catalog();
-            self.note_late_copies(&mut catalog, image);
             self.assess_copies(&mut catalog, image, is_node_outdated);
             self.note_absent_copies(&mut catalog, image, is_node_outdated);
         }
@@ -184,31 +198,6 @@ impl LogDirs {
         }
     }
 
-    /// Marks a copy from Kafka as a missing log if it has arrived after its partition was adopted.
-    ///
-    /// Such a copy has none of the records that this cluster has committed, and may have overwritten the log that had
-    /// them. Like any other replacement, it must not lead unless an operator accepts that loss.
-    fn note_late_copies(&self, catalog: &mut Catalog, image: &Image) {
-        let is_late = |entry: &Entry| {
-            let (topic, index) = entry.key();
-            let is_new_copy = entry.manifest.is_import_pending && !entry.is_known_copy;
-            is_new_copy && image.topic_or_restorable(topic).is_some_and(|topic| topic.partition(index).is_some())
-        };
-        let late: Vec<CopyId> = catalog.iter().filter(|(_, entry)| is_late(entry)).map(|(id, _)| id).collect();
-        for id in late {
-            catalog.update(id, |entry| {
-                entry.distrust(LogState::Missing);
-                warn!(
-                    event = "partition.replaced_by_copy",
-                    topic = &*entry.name,
-                    partition = %entry.manifest.partition,
-                    "found a new copy from Kafka for an adopted partition. It lacks whatever was written to Dohle, so \
-                     it counts as a missing log. See docs/coming-from-kafka.md"
-                );
-            });
-        }
-    }
-
     fn assess_copies(&self, catalog: &mut Catalog, image: &Image, is_node_outdated: bool) {
         // A newer copy of any log may be on a disk that cannot be read.
         let sees_all_copies = !self.has_lost_disk && self.dirs.iter().all(|dir| !dir.is_unscanned);
@@ -218,6 +207,9 @@ impl LogDirs {
             let partition = image.topic_or_restorable(topic).and_then(|topic| topic.partition(index));
             let is_synced = sees_all_copies && partition.is_some_and(|it| it.is_in(self.me, it.state.flushed));
             catalog.update(*id, |entry| {
+                if partition.is_some() && entry.manifest.is_import_pending && !entry.is_known_copy {
+                    distrust_late_copy(entry);
+                }
                 let is_outdated = is_node_outdated || self.dirs[entry.disk].is_outdated;
                 assess(entry, Evidence { is_outdated, is_same_boot: self.previous_run.is_same_boot, is_synced });
                 entry.may_be_open = entry.place == Place::Top;

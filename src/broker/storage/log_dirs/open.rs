@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, MutexGuard};
 
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use super::LogDirs;
 use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, User};
@@ -123,7 +123,7 @@ impl LogDirs {
         let open = || {
             self.check_room_for_tail(entry)?;
             self.finish_import(id, entry, request)?;
-            self.recover(entry, request)
+            self.recover(id, entry, request)
         };
         let partition = open().map_err(|error| {
             let bytes = self.dirs[entry.disk].files.size_of(&self.locate(entry).path).ok();
@@ -192,7 +192,7 @@ impl LogDirs {
 
     /// Opens a log. A damaged one is opened only if it is the last copy. Any other is better copied from a leader,
     /// because it could win an election and then have gaps that its followers cannot get past.
-    fn recover(&self, entry: &Entry, request: &OpenRequest<'_>) -> Result<Arc<Partition>, LogError> {
+    fn recover(&self, id: CopyId, entry: &Entry, request: &OpenRequest<'_>) -> Result<Arc<Partition>, LogError> {
         let path = self.locate(entry).path;
         let offsets = entry.offsets;
         let params = RecoveryParams {
@@ -216,6 +216,9 @@ impl LogDirs {
             Log::open(disk, &path, request.settings.log, params, &mut found, now)?
         };
 
+        if has_other_records(&opened.log, entry)? {
+            self.reject_other_records(id, entry, is_last_copy)?;
+        }
         if let Some(reason) = find_inconsistency(&opened, entry, &request.settings) {
             let error = LogError::Corrupt { path: path.clone(), position: 0, reason };
             if !is_last_copy {
@@ -245,6 +248,30 @@ impl LogDirs {
             partition.report_loss(error);
         }
         Ok(partition)
+    }
+
+    /// Keeps a log whose segments were replaced from serving them. Fails unless it is the last copy, which counts as
+    /// missing instead, so that an operator can accept its records with an unclean election.
+    fn reject_other_records(&self, id: CopyId, entry: &Entry, is_last_copy: bool) -> Result<(), LogError> {
+        error!(
+            event = "partition.segments_replaced",
+            topic = &*entry.name,
+            partition = %entry.manifest.partition,
+            "found other records in a log than this node has written to it. See docs/disks.md"
+        );
+
+        // A log that was closed must go back to that state in the checkpoint, or the next start would take its extra
+        // records for unflushed ones.
+        self.catalog().update(id, |entry| match is_last_copy {
+            true => entry.distrust(LogState::Missing),
+            false => entry.may_be_open = false,
+        });
+        self.dirs[entry.disk].checkpoint_due.notify_one();
+        if is_last_copy {
+            return Ok(());
+        }
+        let reason = "the segments do not hold the records that this node has written to them".to_owned();
+        Err(LogError::Corrupt { path: self.locate(entry).path, position: 0, reason })
     }
 
     /// Copies the invalid end of a partition's last copy, before recovery truncates it. If there is no room for that,
@@ -434,6 +461,16 @@ impl LogDirs {
         let dir = &self.dirs[disk];
         dir.is_usable() && self.takes_new_logs(disk) && (needed == 0 || dir.spare_bytes() > needed)
     }
+}
+
+/// Returns whether a log's segments were replaced with others since its checkpoint was written.
+fn has_other_records(log: &Log, entry: &Entry) -> Result<bool, LogError> {
+    let saved = entry.offsets;
+
+    // Closing a log flushes all of it. The exception is one that was being emptied, which has no recovery point.
+    let is_end_known = entry.shutdown == LastShutdown::CleanStop && saved.recovery_point > Offset(0);
+    let has_grown = is_end_known && log.log_end() > saved.recovery_point;
+    Ok(has_grown || !log.matches(saved.fingerprint, saved.log_start..saved.recovery_point)?)
 }
 
 /// Returns the damage that a log's own files do not reveal, but its checkpoint or its settings do.

@@ -14,7 +14,8 @@
 //! - A directory that may have been copied from Kafka takes its start offset from Kafka's checkpoint, if its own files
 //!   confirm that offset. Otherwise its start is unknown, which prevents its adoption, and the next scan tries again.
 //! - Until a copy from Kafka has been imported, an operator may complete or replace it. Each scan therefore takes its
-//!   offsets from its files, and never from its line.
+//!   offsets from its files, and never from its line. Each such copy gets a generation of its own, so that a directory
+//!   that it has replaced cannot get its line.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,8 +28,8 @@ use super::dir::Dir;
 use crate::base::ids::{BootstrapId, DirectoryId, LogState, Offset, PartitionIndex, TopicId};
 use crate::base::world::World;
 use crate::log::{
-    DirMeta, FoundManifest, Generation, LastShutdown, LogDir, LogError, Manifest, Occupant, PartitionDirEntry,
-    TxnIndexCount,
+    DirMeta, Fingerprint, FoundManifest, Generation, LastShutdown, LogDir, LogError, Manifest, Occupant,
+    PartitionDirEntry, TxnIndexCount,
 };
 use crate::metadata::Image;
 use crate::metadata::saved_start::SavedStart;
@@ -235,8 +236,7 @@ impl FoundLog {
 
     /// Returns whether Kafka may have created the directory. An earlier start can have replaced its manifest.
     fn may_be_foreign(&self) -> bool {
-        let is_foreign = |manifest: Manifest| manifest.generation == Generation::UNKNOWN || manifest.is_import_pending;
-        self.has_segment_list || self.valid_manifest().is_none_or(is_foreign)
+        self.has_segment_list || self.valid_manifest().is_none_or(|manifest| manifest.generation.is_foreign())
     }
 
     /// Returns whether the directory is a copy from Kafka that has not been imported. `entry` is its line.
@@ -246,10 +246,8 @@ impl FoundLog {
             return manifest.is_import_pending || self.has_segment_list;
         }
 
-        // An incomplete copy can lack its list or Kafka's manifest, so either is enough. But a manifest that Dohle has
-        // created begins with the same two lines, and its log must keep its saved offsets if the rest is lost.
-        let is_foreign = entry.manifest.generation == Generation::UNKNOWN;
-        let has_kafka_manifest = is_foreign && matches!(self.manifest, FoundManifest::TopicOnly(_));
+        // An incomplete copy can lack its list or Kafka's manifest, so either is enough.
+        let has_kafka_manifest = matches!(self.manifest, FoundManifest::TopicOnly(_));
         self.has_segment_list || has_kafka_manifest || entry.manifest.is_import_pending
     }
 
@@ -283,12 +281,7 @@ impl Scan<'_> {
         };
         let matching = lines.iter().enumerate().filter(|(_, entry)| matches(entry));
         let Some((position, _)) = matching.max_by_key(|(_, entry)| entry.manifest.generation) else { return false };
-        let mut entry = lines.swap_remove(position);
-
-        // Without Dohle's manifest, the directory may be a copy from Kafka that has replaced the one in the line.
-        let has_kafka_manifest = matches!(found.manifest, FoundManifest::TopicOnly(_));
-        let was_foreign = entry.manifest.generation == Generation::UNKNOWN;
-        entry.is_start_unknown |= has_kafka_manifest || was_foreign && found.valid_manifest().is_none();
+        let entry = lines.swap_remove(position);
         self.add(found, entry);
         true
     }
@@ -338,17 +331,13 @@ impl Scan<'_> {
         // right for it. Any other directory has an unknown past.
         let mut entry = Entry::new(manifest, "".into(), found.disk, found.place());
         let is_from_last_run = manifest.node == self.meta.node
-            && manifest.generation != Generation::UNKNOWN
+            && !manifest.generation.is_foreign()
             && last_run.is_some_and(|run| run.epoch == manifest.generation.run);
         if !is_from_last_run {
             // Without the offsets, recovery would take deleted segments for the losses of a crash.
             let (first_base, last_base) = files.segment_range(path)?.unwrap_or_default();
-
-            // If the start offset cannot be recalled, `find_start` tries again and reports the failure.
-            let is_own = manifest.generation != Generation::UNKNOWN;
-            let recalled = if is_own { files.recall_start(path).unwrap_or_default() } else { None };
-            entry.offsets = assume_offsets(recalled.unwrap_or(first_base), last_base);
-            entry.is_start_unknown = recalled.is_none();
+            entry.offsets = assume_offsets(first_base, last_base);
+            entry.is_start_unknown = true;
             entry.distrust(LogState::Truncated);
         }
 
@@ -377,14 +366,17 @@ impl Scan<'_> {
         None
     }
 
-    /// Gives a log the start offset that its files confirm, or marks its start offset as unknown.
+    /// Gives a log whose start offset is unknown the one that its files confirm, if there is one.
     fn find_start(&self, found: &FoundLog, entry: &mut Entry) {
-        let kafka_start = found.kafka_start.filter(|_| entry.is_start_unknown);
+        // If the start offset cannot be recalled, the attempt to confirm it reports the failure.
+        let is_own = entry.manifest.generation != Generation::UNKNOWN;
+        let files = &self.dirs[found.disk].files;
+        let recalled = if is_own { files.recall_start(&found.log.path).unwrap_or_default() } else { None };
 
         // A first segment above the saved start offset shows a loss, which must be noticed when the log is opened. So
         // the claimed offset is kept even if the files begin later.
-        let start = entry.offsets.log_start.max(kafka_start.unwrap_or_default());
-        entry.is_start_unknown = self.confirm_start(found, start).is_none();
+        let start = entry.offsets.log_start.max(recalled.or(found.kafka_start).unwrap_or_default());
+        entry.is_start_unknown = recalled.is_none() && self.confirm_start(found, start).is_none();
         if !entry.is_start_unknown && start != entry.offsets.log_start {
             let offsets = &mut entry.offsets;
             offsets.log_start = start;
@@ -420,7 +412,7 @@ impl Scan<'_> {
         entry.distrust(LogState::Truncated);
     }
 
-    /// Adds a directory to the catalog, and repairs its manifest if that differs from `entry`.
+    /// Adds a directory to the catalog. Replaces its manifest if that differs from `entry`, or if it is a new copy.
     fn add(&mut self, found: &FoundLog, mut entry: Entry) {
         (entry.name, entry.disk, entry.place) = (found.log.topic.as_str().into(), found.disk, found.place());
 
@@ -429,28 +421,31 @@ impl Scan<'_> {
             (entry.end, entry.bytes) = (None, None);
         }
 
-        // The saved start offset of an imported log is checked too. The last run may have replaced the manifest of a
-        // newer copy, and ended before it wrote that copy's line.
         let is_import_pending = found.is_import_pending(&entry);
         if is_import_pending {
             self.inspect_kafka_copy(found, &mut entry);
-        } else if entry.is_start_unknown || entry.manifest.generation == Generation::UNKNOWN {
+        } else if entry.is_start_unknown {
             self.find_start(found, &mut entry);
         }
 
-        match found.valid_manifest().filter(|_| found.has_identity_of(&entry)) {
-            Some(manifest) => entry.manifest = Manifest { is_import_pending, ..manifest },
-            None => {
-                let path = found.log.path.display();
-                let topic_id = entry.manifest.topic;
-                entry.manifest.last_user = entry.origin.or(Some(found.disk_user));
-                entry.manifest.is_import_pending = is_import_pending;
-                // After a failure, the next start matches the directory by its name again.
-                let error = entry.manifest.write(&*self.dirs[found.disk].gate, &found.log.path).err();
-                let error = error.map(|error| error.to_string());
-                warn!(event = "partition.manifest_replaced", %path, %topic_id, error, "replaced a log's manifest");
-            }
+        // A manifest that a copy has spared does not get the mark of a pending import. If the operator has added only
+        // the list, deleting it again makes the log usable.
+        let own_manifest = found.valid_manifest().filter(|_| found.has_identity_of(&entry));
+        let last_user = entry.origin.or(Some(found.disk_user));
+        let mut manifest = own_manifest.unwrap_or(Manifest { last_user, is_import_pending, ..entry.manifest });
+        let is_same_copy = own_manifest.is_some() && entry.manifest.is_import_pending;
+        if is_import_pending && !is_same_copy {
+            manifest.generation = Generation::foreign(self.world.entropy.next_u64());
         }
+        if own_manifest != Some(manifest) {
+            // After a failure, the next start finds the directory as it was.
+            let error = manifest.write(&*self.dirs[found.disk].gate, &found.log.path).err();
+            let error = error.map(|error| error.to_string());
+            let path = found.log.path.display();
+            let topic_id = manifest.topic;
+            warn!(event = "partition.manifest_replaced", %path, %topic_id, error, "replaced a log's manifest");
+        }
+        entry.manifest = Manifest { is_import_pending, ..manifest };
 
         // The line lacks the origin if the checkpoint was lost, or if an operator has moved a stray back.
         if entry.place == Place::Top {
@@ -468,6 +463,7 @@ fn assume_offsets(log_start: Offset, last_base: Offset) -> SavedOffsets {
         high_watermark: log_start,
         cleaned_to: log_start,
         txn_indexes: TxnIndexCount::UNKNOWN,
+        fingerprint: Fingerprint::UNKNOWN,
         ..SavedOffsets::default()
     }
 }

@@ -15,7 +15,7 @@ use super::LogDirs;
 use super::catalog::{CopyId, DiskIndex, Entry, Place, User};
 use crate::base::ids::{LogEnd, Offset, TopicId};
 use crate::broker::storage::copies::{Access, Assignment, Disposition, PartitionKey};
-use crate::log::{Generation, LastShutdown, LogDir, LogError, Manifest, Occupant, PartitionDirEntry};
+use crate::log::{LastShutdown, LogDir, LogError, Manifest, Occupant, PartitionDirEntry};
 use crate::metadata::Image;
 use crate::metadata::nodes::Strays;
 use crate::metadata::saved_start::SavedStart;
@@ -423,7 +423,7 @@ impl LogDirs {
                 // Two copies that were taken from Kafka at different times may disagree, and either can be installed.
                 let start = entry.offsets.log_start;
                 let other_start = stray.partitions.contains_key(&index).then(|| stray.start_of(index));
-                let is_foreign = entry.manifest.generation == Generation::UNKNOWN;
+                let is_foreign = entry.manifest.generation.is_foreign();
                 let is_disputed = is_foreign && other_start.is_some_and(|other| other != start);
                 stray.has_unknown_start |= entry.is_start_unknown || is_disputed;
                 if let Some(error) = &entry.copy_error {
