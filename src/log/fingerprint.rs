@@ -19,7 +19,7 @@ use crate::base::ids::Offset;
 /// A summary of the flushed part of a log.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Fingerprint {
-    /// The total size of the segments that end before the last flushed record.
+    /// The total size of the segments that are sealed and flushed.
     pub sealed_bytes: u64,
     /// The checksum of the batch with the last flushed record, if that is known and compaction cannot change it.
     pub last_checksum: Option<u32>,
@@ -37,11 +37,11 @@ impl Log {
             return Fingerprint::default();
         }
         let first = self.segment_index(flushed.start);
-        let last = self.segment_index(flushed.end.plus(-1));
-        let sealed_bytes = self.segments[first..last].iter().map(|segment| segment.size()).sum();
+        let unflushed = self.segment_index(flushed.end);
+        let sealed_bytes = self.segments[first..unflushed].iter().map(|segment| segment.size()).sum();
 
         // Compaction may rewrite every segment that ends at or before the checkpointed recovery point.
-        let may_be_compacted = self.segment_index(flushed.end) > last;
+        let may_be_compacted = self.segment_index(flushed.end.plus(-1)) < unflushed;
         let last_checksum = self.flushed_checksum.filter(|_| self.recovery_point == flushed.end && !may_be_compacted);
         Fingerprint { sealed_bytes, last_checksum }
     }
@@ -53,8 +53,8 @@ impl Log {
             return Ok(false);
         }
 
-        // Smaller segments are compacted or damaged, and a read reports the damage. Larger ones prove nothing either,
-        // because compaction adds bytes to tombstones, and an operator may have repaired a segment from a backup.
+        // Smaller segments are compacted or damaged, and a read reports the damage. A larger total proves nothing
+        // either: the log may have rolled, compaction adds bytes to tombstones, and a segment may have been repaired.
         if found.sealed_bytes <= saved.sealed_bytes {
             return Ok(true);
         }

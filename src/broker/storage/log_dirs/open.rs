@@ -131,6 +131,13 @@ impl LogDirs {
                 (entry.user, entry.bytes) = (User::None, bytes.or(Some(0)));
                 entry.is_damaged = !error.is_retriable();
                 entry.unsaved_tail_bytes = error.unsaved_tail_bytes();
+
+                // A closed log goes back to that state in the checkpoint. After a crash, the next start would otherwise
+                // take whatever follows its flushed records for new writes.
+                if entry.is_damaged && entry.shutdown == LastShutdown::CleanStop {
+                    entry.may_be_open = false;
+                    self.dirs[entry.disk].checkpoint_due.notify_one();
+                }
             });
             self.describe(entry, request, &error)
         })?;
@@ -259,19 +266,14 @@ impl LogDirs {
             partition = %entry.manifest.partition,
             "found other records in a log than this node has written to it. See docs/disks.md"
         );
-
-        // A log that was closed must go back to that state in the checkpoint, or the next start would take its extra
-        // records for unflushed ones.
-        self.catalog().update(id, |entry| match is_last_copy {
-            true => entry.distrust(LogState::Missing),
-            false => entry.may_be_open = false,
-        });
-        self.dirs[entry.disk].checkpoint_due.notify_one();
-        if is_last_copy {
-            return Ok(());
+        if !is_last_copy {
+            let reason = "the segments do not hold the records that this node has written to them. See \"If a log's \
+                          segments were replaced\" in docs/disks.md";
+            return Err(LogError::Corrupt { path: self.locate(entry).path, position: 0, reason: reason.to_owned() });
         }
-        let reason = "the segments do not hold the records that this node has written to them".to_owned();
-        Err(LogError::Corrupt { path: self.locate(entry).path, position: 0, reason })
+        self.catalog().update(id, |entry| entry.distrust(LogState::Missing));
+        self.dirs[entry.disk].checkpoint_due.notify_one();
+        Ok(())
     }
 
     /// Copies the invalid end of a partition's last copy, before recovery truncates it. If there is no room for that,

@@ -190,14 +190,31 @@ fn a_log_whose_segment_was_overwritten_with_other_records_is_refused_or_counts_a
 
 #[test]
 fn a_closed_log_that_has_gained_a_segment_is_refused_also_after_a_crash() {
+    for (invalid_end, reason) in [(&b""[..], "do not hold the records"), (b"half a batch", "is corrupt")] {
+        let migration = Migration::new();
+        migration.adopt_and_flush(false).log_dirs.close_all();
+        migration.write_segment(END + 2, 1);
+        let path = migration.segment_path(END + 2);
+        fs::write(&path, [&fs::read(&path).unwrap(), invalid_end].concat()).unwrap();
+        for _ in 0..2 {
+            let node = migration.start_with_policy("delete");
+            assert!(describe_offline(&node).contains(reason), "{}", describe_offline(&node));
+            node.log_dirs.checkpoint_all(0).unwrap();
+        }
+    }
+}
+
+#[test]
+fn an_overwritten_segment_is_noticed_although_the_one_after_it_is_empty() {
     let migration = Migration::new();
     migration.adopt_and_flush(false).log_dirs.close_all();
-    migration.write_segment(END + 2, 1);
-    for _ in 0..2 {
-        let node = migration.start_with_policy("delete");
-        assert!(describe_offline(&node).contains("do not hold the records"));
-        node.log_dirs.checkpoint_all(0).unwrap();
-    }
+    fs::write(migration.segment_path(END + 2), "").unwrap();
+    let node = migration.start_with_policy("delete");
+    assert_eq!(node.replica(TOPIC).log_ends().end, Offset(END + 2));
+    node.log_dirs.close_all();
+
+    migration.copy_later_segment(END..END + 3);
+    assert_offline(&migration.start_with_policy("delete"), "do not hold the records");
 }
 
 #[test]
