@@ -1,6 +1,6 @@
 //! Supports moving a replica's log to another log directory.
 //!
-//! A replica that moves keeps its role, so no other broker notices.
+//! A replica that moves keeps its role. Other brokers notice at most that they have to open a stream again.
 
 use std::sync::Arc;
 
@@ -33,10 +33,15 @@ impl Partition {
         on_switch: impl FnOnce(),
     ) -> Result<bool, LogError> {
         let _flush_guard = self.lock_flush();
+        let now = self.context.now();
         let is_switched = self.with_state(|state, _| {
             let is_switched = state.log.log_start() == log_start && state.log.switch_to(copy, recovery_point)?;
             if is_switched {
                 *self.log_dir.lock() = state.log.log_dir().into();
+
+                // A stream may be waiting for a read from the old disk. If that disk hangs, the leader would keep its
+                // role on the new one, and the follower would never catch up.
+                state.reject_lagging_streams(now);
             }
             Ok::<_, LogError>(is_switched)
         })?;
@@ -44,5 +49,84 @@ impl Partition {
             on_switch();
         }
         Ok(is_switched)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+    use crate::base::clock::WallMillis;
+    use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId, Uuid};
+    use crate::base::tests::inert_world::inert_world;
+    use crate::base::tests::memory_disk::MemoryDisk;
+    use crate::config;
+    use crate::log::{Log, LogDir, Manifest};
+    use crate::metadata::Image;
+    use crate::partition::state::Role;
+    use crate::partition::{BrokerContext, ProducerLoader, SendQueue, TargetRole, TopicSettings};
+    use crate::record::BatchBuilder;
+    use crate::replication_rules::StreamId;
+    use crate::replication_rules::effect::{FollowerId, OpenRequest, OpenResponse};
+    use crate::replication_rules::isr::{BrokerStatus, ReplicaInfo};
+    use crate::replication_rules::leader::{Acks, LeaderAssignment};
+
+    const EPOCH: LeaderEpoch = LeaderEpoch(0);
+
+    /// Opens a stream for the follower `node`, whose log ends at `log_end`. The stream's id is the node's.
+    fn open_stream(partition: &Arc<Partition>, node: i32, log_end: Offset) {
+        let open = OpenRequest {
+            stream: StreamId(node as u64),
+            leader_epoch: EPOCH,
+            log_start: Offset(0),
+            log_end,
+            last_epoch: (log_end > Offset(0)).then_some(EPOCH),
+            is_start_in_doubt: false,
+            is_rebuilding: false,
+            remote_end: Offset(0),
+            needs_comparison: false,
+        };
+        let from = FollowerId { id: NodeId(node), broker_epoch: BrokerEpoch(1) };
+        let (response, _) = partition.on_open(from, &open, &Arc::new(SendQueue::default()));
+        assert!(matches!(response, OpenResponse::Ok { .. }), "{response:?}");
+    }
+
+    #[test]
+    fn a_move_ends_only_the_streams_that_may_be_reading_the_old_disk() {
+        let disk = Arc::new(MemoryDisk::default());
+        let manifest = Manifest::unknown(TopicId(Uuid([1; 16])), PartitionIndex(0));
+        let (node, _) = config::load(None, [], &[]);
+        let settings = TopicSettings::resolve(manifest.topic, &Image::default(), NodeId(1), &node);
+        let log = Log::create(disk.clone(), Path::new("/a/t-0"), &manifest, settings.log, WallMillis(0)).unwrap();
+        let context = Arc::new(BrokerContext::new(NodeId(1), inert_world()));
+        let producers = ProducerLoader::new(context.moment()).producers;
+        let identity = (manifest.topic, "t".into(), manifest.partition);
+        let partition = Partition::new(context, identity, log, producers, Offset(0), settings);
+
+        let status = BrokerStatus { broker_epoch: BrokerEpoch(1), active: true, disk_full: false };
+        let describe = |node| ReplicaInfo { id: NodeId(node), in_isr: true, adding: false, status };
+        let assignment = LeaderAssignment {
+            leader_epoch: EPOCH,
+            partition_epoch: PartitionEpoch(0),
+            unclean_epoch: None,
+            replicas: [1, 2, 3].map(describe).into(),
+            awaits_flush: false,
+        };
+        partition.apply_role(&TargetRole::Lead(assignment)).unwrap();
+        let batch = BatchBuilder::new().record(WallMillis(1), None, Some(b"value"), &[]).build();
+        drop(partition.produce(vec![batch], Acks::Leader).unwrap());
+        open_stream(&partition, 2, Offset(0));
+        open_stream(&partition, 3, Offset(1));
+
+        let target = LogDir::open(disk, Path::new("/b")).unwrap();
+        let mut copy = LogCopy::new(&target, "t".into(), manifest.partition, Uuid([2; 16]));
+        copy.step(&partition.log_files().unwrap(), u64::MAX).unwrap();
+        copy.publish(&manifest).unwrap();
+        assert!(partition.switch_log(&mut copy, (Offset(0), Offset(0)), || ()).unwrap());
+
+        let state = partition.lock();
+        let Role::Leading(leader) = &state.role else { panic!("the replica should still lead") };
+        assert_eq!(leader.streams.iter().map(|stream| stream.id).collect::<Vec<_>>(), [StreamId(3)]);
     }
 }

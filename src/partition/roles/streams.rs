@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
+use crate::base::time::Millis;
 use crate::log::{ColdRead, EpochStart, LogRead, LogSlice, ReadOutcome, ReadRequest};
 use crate::partition::effects::{PartitionEffect, PostUnlock};
 use crate::partition::state::{FollowerState, LeaderStream, LogEpochs, Partition, PartitionInner, Role};
@@ -340,6 +341,15 @@ impl PartitionInner {
             self.log.evict_committed_tail(leader.core.high_watermark(), MAX_COMMITTED_TAIL_BYTES);
             let max_bytes = if leader.streams.is_empty() { MAX_COMMITTED_TAIL_BYTES } else { usize::MAX };
             self.tail.limit(&mut self.log, max_bytes);
+        }
+    }
+
+    /// Makes the followers that have records due open new streams, if this replica leads.
+    pub(in crate::partition) fn reject_lagging_streams(&mut self, now: Millis) {
+        let Role::Leading(leader) = &mut self.role else { return };
+        for stream in leader.streams.iter().filter(|stream| stream.sent_end < self.log.log_end()) {
+            leader.core.on_stream_closed(stream.id, now, &mut leader.effects);
+            leader.effects.push(LeaderEffect::RejectStream(stream.id));
         }
     }
 
