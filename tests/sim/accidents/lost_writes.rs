@@ -14,11 +14,17 @@ use crate::hosts::{NAMES, node_at};
 /// A new leader does not know which of its records are committed. A follower that has lost them must therefore copy
 /// them all before it rejoins the ISR, although it has already reached the leader's high watermark.
 pub fn follower_loses_records_during_a_failover(cluster: &mut TestCluster<'_>) -> Outcome {
-    let [leader, successor, follower] = [VOTERS, VOTERS + 1, VOTERS + 2];
     cluster.size = VOTERS + 3;
     cluster.min_insync_replicas = 2;
     cluster.start_all(0..cluster.size)?;
     cluster.wait_until_healthy()?;
+
+    // Among brokers that have only just started, the controller elects the one that has registered first.
+    let leader = VOTERS;
+    let mut others = [VOTERS + 1, VOTERS + 2];
+    let image = cluster.image();
+    others.sort_by_key(|index| image.nodes().get(node_at(*index)).map(|node| node.epoch));
+    let [successor, follower] = others;
     fill_partition_on(cluster, &[leader, successor, follower], "replicated")?;
     let short_log = cluster.copy(follower, &["log"]);
 
