@@ -2,7 +2,7 @@
 //!
 //! - Nodes at the same metadata index have the same metadata. Partition epochs never decrease, and no fenced broker is
 //!   in an ISR (I8, I20).
-//! - No broker is fenced repeatedly within a short time.
+//! - No broker process is fenced repeatedly within a short time.
 //! - Controllers that use the same membership entry agree on the voters. No node votes under the identity that it had
 //!   before its disk was wiped.
 //! - No reassignment shrinks an ISR below `min.insync.replicas`.
@@ -23,7 +23,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dohle::base::ids::{BrokerEpoch, LeaderEpoch, LogState, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
+use dohle::base::ids::{
+    BrokerEpoch, IncarnationId, LeaderEpoch, LogState, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId,
+};
 use dohle::broker::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use dohle::config::internal_topics::{SCHEMAS, SHARE_GROUP_STATE};
 use dohle::metadata::partitions::{LeaderRecovery, Partition as PartitionInfo};
@@ -123,8 +125,9 @@ pub struct Monitor {
     last_leaders: Vec<(usize, PartitionIndex, Offset)>,
     /// The highest high watermark that a leader of each partition can have reached in the step in which it vanished.
     unobserved_commits: BTreeMap<PartitionIndex, Offset>,
-    /// The times at which each node was recently fenced.
-    fenced: BTreeMap<NodeId, Vec<Duration>>,
+    /// The times at which each process was recently fenced. Every process begins as fenced, and the faults decide how
+    /// often a node is restarted, so the processes of one node are counted separately.
+    fenced: BTreeMap<(NodeId, IncarnationId), Vec<Duration>>,
     /// The log directory in which each replica was last seen.
     log_dirs: BTreeMap<(usize, PartitionIndex), Arc<Path>>,
     pub log_moves: u64,
@@ -447,7 +450,7 @@ impl Monitor {
             // The reports of a node that is waiting to be unfenced change it too.
             let was_fenced = older.nodes().get(id).is_some_and(|it| it.is_fenced() && it.epoch == epoch);
             if node.is_fenced() && !was_fenced {
-                self.on_fenced(node.id);
+                self.on_fenced(node.id, node.registration.incarnation);
             }
         }
         for name in [TOPIC, UNCLEAN, restored_topic::NAME] {
@@ -467,8 +470,8 @@ impl Monitor {
         }
     }
 
-    fn on_fenced(&mut self, node: NodeId) {
-        let times = self.fenced.entry(node).or_default();
+    fn on_fenced(&mut self, node: NodeId, incarnation: IncarnationId) {
+        let times = self.fenced.entry((node, incarnation)).or_default();
         times.push(self.now);
         times.retain(|time| *time + FENCING_WINDOW > self.now);
         if times.len() > MAX_FENCINGS {
