@@ -34,14 +34,16 @@ impl Partition {
     ) -> Result<bool, LogError> {
         let _flush_guard = self.lock_flush();
         let now = self.context.now();
-        let is_switched = self.with_state(|state, _| {
+        let is_switched = self.with_state(|state, effects| {
             let is_switched = state.log.log_start() == log_start && state.log.switch_to(copy, recovery_point)?;
             if is_switched {
                 *self.log_dir.lock() = state.log.log_dir().into();
 
-                // A stream may be waiting for a read from the old disk. If that disk hangs, the leader would keep its
-                // role on the new one, and the follower would never catch up.
+                // Logs are often moved off a disk that is about to fail, and the replica keeps its role if that disk
+                // hangs. So nothing may go on waiting for it: neither a stream's read, nor the next maintenance run.
                 state.reject_lagging_streams(now);
+                state.maintenance.run_requested = false;
+                state.request_maintenance(self, effects);
             }
             Ok::<_, LogError>(is_switched)
         })?;
@@ -56,6 +58,8 @@ impl Partition {
 mod tests {
     use std::path::Path;
 
+    use futures_util::FutureExt;
+
     use super::*;
     use crate::base::clock::WallMillis;
     use crate::base::ids::{BrokerEpoch, LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId, Uuid};
@@ -64,6 +68,7 @@ mod tests {
     use crate::config;
     use crate::log::{Log, LogDir, Manifest};
     use crate::metadata::Image;
+    use crate::partition::effects::PartitionEffect;
     use crate::partition::state::Role;
     use crate::partition::{BrokerContext, ProducerLoader, SendQueue, TargetRole, TopicSettings};
     use crate::record::BatchBuilder;
@@ -93,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_ends_only_the_streams_that_may_be_reading_the_old_disk() {
+    fn a_move_repeats_only_the_work_that_may_be_waiting_for_the_old_disk() {
         let disk = Arc::new(MemoryDisk::default());
         let manifest = Manifest::unknown(TopicId(Uuid([1; 16])), PartitionIndex(0));
         let (node, _) = config::load(None, [], &[]);
@@ -123,7 +128,11 @@ mod tests {
         let mut copy = LogCopy::new(&target, "t".into(), manifest.partition, Uuid([2; 16]));
         copy.step(&partition.log_files().unwrap(), u64::MAX).unwrap();
         copy.publish(&manifest).unwrap();
+        partition.with_state(|state, effects| state.request_maintenance(&partition, effects));
+        let take_effects = || partition.context.effects.next().now_or_never().unwrap_or_default();
+        take_effects();
         assert!(partition.switch_log(&mut copy, (Offset(0), Offset(0)), || ()).unwrap());
+        assert!(take_effects().iter().any(|effect| matches!(effect, PartitionEffect::Maintenance(_))));
 
         let state = partition.lock();
         let Role::Leading(leader) = &state.role else { panic!("the replica should still lead") };
