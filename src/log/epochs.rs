@@ -232,12 +232,15 @@ pub(super) struct EpochRebuilder {
     end: Offset,
     /// The base offset of the segment that is being scanned.
     segment_base: Offset,
+    /// Whether a batch has had an older epoch than the checkpoint gives for its offset.
+    has_older_batch: bool,
 }
 
 impl EpochRebuilder {
     pub(super) fn new(stored: Vec<EpochStart>) -> Self {
         let pending = stored.clone().into();
-        Self { pending, stored, rebuilt: EpochCache::default(), end: Offset(0), segment_base: Offset(0) }
+        let rebuilt = EpochCache::default();
+        Self { pending, stored, rebuilt, end: Offset(0), segment_base: Offset(0), has_older_batch: false }
     }
 
     pub(super) fn enter_segment(&mut self, base: Offset) {
@@ -260,6 +263,10 @@ impl EpochRebuilder {
         self.rebuilt.last().map(|last| last.epoch)
     }
 
+    pub(super) fn has_older_batch(&self) -> bool {
+        self.has_older_batch
+    }
+
     pub(super) fn add_batch(&mut self, epoch: LeaderEpoch, base: Offset, next: Offset) {
         while let Some(entry) = self.pending.pop_front_if(|entry| entry.start <= base) {
             // Drop a checkpoint entry that starts inside a batch or has a newer epoch than the next batch. Keep one
@@ -267,6 +274,7 @@ impl EpochRebuilder {
             if entry.start >= self.end && entry.epoch <= epoch {
                 self.rebuilt.begin(entry.epoch, entry.start);
             }
+            self.has_older_batch |= entry.epoch > epoch;
         }
 
         // Compaction keeps the last batch of each epoch, so a gap before a batch belongs to that batch's epoch. A gap

@@ -5,15 +5,18 @@
 //! fingerprint of each log, which is compared after its recovery.
 //!
 //! The fingerprint uses only what a recovery reads in any case: the sizes of the segments, and the last flushed batch.
-//! Only if the segments have grown are they read, to see whether one reaches into the next.
+//! Only if the sizes differ is the end of each sealed segment read, to see whether it belongs to this log.
 
 use std::io;
 use std::ops::Range;
+use std::path::Path;
 
+use super::recovery::last_indexed_batch;
+use super::segment::Segment;
 use super::segment::dir::FileKind;
 use super::segment::scan::BatchScanner;
 use super::{Log, LogError, MAX_BASE_OFFSET};
-use crate::base::disk::OpenMode;
+use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::Offset;
 
 /// A summary of the flushed part of a log.
@@ -53,36 +56,46 @@ impl Log {
             return Ok(false);
         }
 
-        // Smaller segments are compacted or damaged, and a read reports the damage. A larger total proves nothing
-        // either: the log may have rolled, compaction adds bytes to tombstones, and a segment may have been repaired.
-        if found.sealed_bytes <= saved.sealed_bytes {
+        // Another total proves nothing: the log may have rolled, or have been compacted, damaged or repaired.
+        if saved == Fingerprint::UNKNOWN || found.sealed_bytes == saved.sealed_bytes {
             return Ok(true);
         }
         for (segment, next) in self.segments.iter().zip(&self.segments[1..]) {
             let path = self.dir.file_path(segment.base(), FileKind::Log);
-            let file = self.dir.open(segment.base(), FileKind::Log, OpenMode::Read)?;
-            let scan = BatchScanner::new(file, 0, segment.size());
-            if overlaps_next(scan, segment.base()..next.base()).map_err(LogError::io(path))? {
+            if self.ends_with_other_batch(segment, &path, next.base()).map_err(LogError::io(&path))? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
-}
 
-/// Returns whether a segment has a valid batch beyond its `offsets`, which no log that Dohle has written does.
-fn overlaps_next(mut scan: BatchScanner, offsets: Range<Offset>) -> io::Result<bool> {
-    let mut end = offsets.start;
-    while let Some(Ok(header)) = scan.header()? {
-        if !(0..=MAX_BASE_OFFSET).contains(&header.base_offset.0) {
-            break;
+    /// Returns whether a sealed segment ends with a valid batch that this log cannot have written: one that reaches
+    /// into the next segment, or that has an older leader epoch than the log has at its offset.
+    ///
+    /// Two histories never meet again once they have diverged, so the batches from the last index entry on are enough.
+    fn ends_with_other_batch(&self, segment: &Segment, path: &Path, next_base: Offset) -> io::Result<bool> {
+        let file = self.dir.disk.open(path, OpenMode::Read)?;
+        let indexed = segment.last_index_entry().zip(last_indexed_batch(segment, &file)?);
+        let (position, mut end) = match indexed {
+            Some((entry, header)) => (u64::from(entry.position), header.base_offset),
+            None => (0, segment.base()),
+        };
+
+        let mut scan = BatchScanner::new(file, position, segment.size());
+        while let Some(Ok(header)) = scan.header()? {
+            if !(0..=MAX_BASE_OFFSET).contains(&header.base_offset.0) {
+                break;
+            }
+            let is_older = self.epoch_at(header.base_offset) > Some(header.leader_epoch);
+            let is_other = is_older || header.next_offset() > next_base;
+
+            // No checksum covers a base offset, so only one that continues the previous batch is believed.
+            if is_other && header.base_offset == end && scan.verify(&header)?.is_ok() {
+                return Ok(true);
+            }
+            end = header.next_offset();
+            scan.skip(&header);
         }
-        // No checksum covers a base offset, so only one that continues the previous batch is believed.
-        if header.base_offset == end && header.next_offset() > offsets.end && scan.verify(&header)?.is_ok() {
-            return Ok(true);
-        }
-        end = header.next_offset();
-        scan.skip(&header);
+        Ok(false)
     }
-    Ok(false)
 }

@@ -15,8 +15,8 @@
 //! Kafka writes a single space before the version. With two, a manifest that a crash has cut short cannot pass for
 //! Kafka's file, which marks its directory as a copy from Kafka.
 //!
-//! A manifest is written when its copy is created. Only its last user changes later. A copy from Kafka has the
-//! further line `import: pending`, until it is first opened.
+//! A manifest is written when its copy is created, and again when its last user changes. A copy from Kafka gets one
+//! when a start finds it, with the further line `import: pending` until it is first opened.
 
 use std::fmt;
 use std::path::Path;

@@ -87,6 +87,8 @@ pub struct RecoveredLog {
     /// Whether the last batch is unflushed, has records and follows a gap in the offsets. Unless the log was compacted,
     /// its base offset is then damaged.
     pub ends_after_gap: bool,
+    /// Whether a validated batch has an older leader epoch than the epoch file gave for its offset.
+    pub has_older_batch: bool,
     /// The first damage that `Log::salvage` left in place, if any.
     pub damage: Option<LogError>,
 }
@@ -174,6 +176,7 @@ impl Log {
         let truncated = recovery.truncated.take();
         let unindexed_abort = recovery.unindexed_abort;
         let ends_after_gap = recovery.is_after_gap && recovery.end > Some(params.recovery_point);
+        let has_older_batch = recovery.epochs.has_older_batch();
         let mut log = recovery.finish(files, now)?;
 
         // Producers are replayed last, so that they know only the batches that survived. An abort that is missing from
@@ -183,7 +186,7 @@ impl Log {
             log.replay(marker, visitor)?;
         }
         log.visit_producers(visitor)?;
-        Ok(RecoveredLog { log, truncated, ends_after_gap, damage: None })
+        Ok(RecoveredLog { log, truncated, ends_after_gap, has_older_batch, damage: None })
     }
 
     /// Replays the latest producer snapshot and all later batches into `visitor`. Used after opening or truncating.
@@ -738,7 +741,7 @@ fn remove_orphans(dir: &SegmentDir, files: &DirListing) -> Result<(), LogError> 
 }
 
 /// Returns the header of the last batch in the offset index. Returns `None` if an index is empty or the entry is bad.
-fn last_indexed_batch(segment: &Segment, file: &Arc<dyn File>) -> io::Result<Option<BatchHeader>> {
+pub(super) fn last_indexed_batch(segment: &Segment, file: &Arc<dyn File>) -> io::Result<Option<BatchHeader>> {
     let Some(entry) = segment.last_index_entry() else { return Ok(None) };
     // Position 0 is never indexed. A zero entry is Kafka's file padding or the result of a crash.
     if entry.position == 0 || u64::from(entry.position) >= segment.size() {

@@ -352,14 +352,10 @@ impl Partition {
         [state.role.high_watermark(), log.recovery_point(), log.log_start(), log.cleaned_to()]
     }
 
-    /// Returns the number of transaction index entries to checkpoint together with this range of flushed records.
-    pub(crate) fn count_txn_indexes(&self, flushed: Range<Offset>) -> TxnIndexCount {
-        self.lock().log.count_txn_indexes(flushed)
-    }
-
-    /// Returns the fingerprint to checkpoint together with this range of flushed records.
-    pub(crate) fn fingerprint(&self, flushed: Range<Offset>) -> Fingerprint {
-        self.lock().log.fingerprint(flushed)
+    /// Returns what a checkpoint saves about this range of flushed records, so that a recovery can check them.
+    pub(crate) fn summarize(&self, flushed: Range<Offset>) -> (TxnIndexCount, Fingerprint) {
+        let state = self.lock();
+        (state.log.count_txn_indexes(flushed.clone()), state.log.fingerprint(flushed))
     }
 
     /// Returns the leader epoch if this replica is the leader.

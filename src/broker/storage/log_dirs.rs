@@ -683,7 +683,7 @@ impl LogDirs {
         change(&mut after);
         // Most truncations are above all saved offsets. They must not each rewrite the checkpoint after a failover.
         if after != before {
-            after.txn_indexes = partition.count_txn_indexes(after.log_start..after.recovery_point);
+            (after.txn_indexes, _) = partition.summarize(after.log_start..after.recovery_point);
             self.update_used(partition, |entry| entry.offsets = after);
         }
         // After an error the log stays as it is, so a later checkpoint must not say that it was reset.

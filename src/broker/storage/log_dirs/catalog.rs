@@ -105,8 +105,7 @@ impl SavedOffsets {
     /// Returns the current offsets of an open replica. Takes the partition lock.
     pub fn of(partition: &Partition) -> Self {
         let [high_watermark, recovery_point, log_start, cleaned_to] = partition.checkpoint();
-        let txn_indexes = partition.count_txn_indexes(log_start..recovery_point);
-        let fingerprint = partition.fingerprint(log_start..recovery_point);
+        let (txn_indexes, fingerprint) = partition.summarize(log_start..recovery_point);
         let start = partition.saved_start();
         Self { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes, fingerprint }
     }

@@ -13,7 +13,8 @@ use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, User};
 use crate::base::ids::{LogState, Offset, PartitionIndex};
 use crate::broker::storage::copies::{Access, Assignment, Disposition};
 use crate::log::{
-    Generation, InvalidTail, LastCopy, LastShutdown, Log, LogError, Manifest, Occupant, RecoveredLog, RecoveryParams,
+    Fingerprint, Generation, InvalidTail, LastCopy, LastShutdown, Log, LogError, Manifest, Occupant, RecoveredLog,
+    RecoveryParams,
 };
 use crate::metadata::partitions::Partition as Assigned;
 use crate::metadata::topics::Topic;
@@ -223,7 +224,7 @@ impl LogDirs {
             Log::open(disk, &path, request.settings.log, params, &mut found, now)?
         };
 
-        if has_other_records(&opened.log, entry)? {
+        if has_other_records(&opened, entry, is_last_copy)? {
             self.reject_other_records(id, entry, is_last_copy)?;
         }
         if let Some(reason) = find_inconsistency(&opened, entry, &request.settings) {
@@ -466,8 +467,15 @@ impl LogDirs {
 }
 
 /// Returns whether a log's segments were replaced with others since its checkpoint was written.
-fn has_other_records(log: &Log, entry: &Entry) -> Result<bool, LogError> {
+fn has_other_records(opened: &RecoveredLog, entry: &Entry, is_last_copy: bool) -> Result<bool, LogError> {
+    let log = &opened.log;
     let saved = entry.offsets;
+
+    // The last copy is its own leader, so it never goes back to an older epoch. Any other replica can, after a
+    // truncation, and its leader compares the epochs in any case.
+    if is_last_copy && opened.has_older_batch && saved.fingerprint != Fingerprint::UNKNOWN {
+        return Ok(true);
+    }
 
     // Closing a log flushes all of it. The exception is one that was being emptied, which has no recovery point.
     let is_end_known = entry.shutdown == LastShutdown::CleanStop && saved.recovery_point > Offset(0);

@@ -6,7 +6,8 @@
 //! - A line without a directory stays in the catalog if the log ever had records, as evidence that they are lost.
 //! - A directory without a line is new if the last run created it. Otherwise, it counts as truncated, and its
 //!   first leader epoch gives its start offset. If the whole checkpoint is lost, nothing gives the start of its remote
-//!   records, so the next recovery needs a decision about them.
+//!   records, so the next recovery needs a decision about them. If it has taken the place of a log that had records,
+//!   it counts as missing.
 //! - A directory without a readable manifest gets it back from the line with its name. If there is none, it gets a new
 //!   topic id, so that it is kept as a stray and can be adopted. On a disk that has Kafka's checkpoint, it then counts
 //!   as a copy from Kafka.
@@ -174,13 +175,16 @@ pub(super) fn build_catalog(
     // The remaining lines have no directory. Without them, a replica that has lost its records would look like a new
     // one, and get an empty log that counts as intact.
     let Scan { saved, mut catalog, .. } = scan;
-    for entry in saved.into_values().flatten() {
-        let had_records = entry.offsets.recovery_point.max(entry.offsets.high_watermark) > Offset(0);
-        if had_records || entry.state == LogState::Missing {
-            catalog.insert(Entry { end: None, bytes: None, ..entry });
-        }
+    for entry in saved.into_values().flatten().filter(shows_loss) {
+        catalog.insert(Entry { end: None, bytes: None, ..entry });
     }
     catalog
+}
+
+/// Returns whether a line that has no directory shows that its replica has lost records.
+fn shows_loss(line: &Entry) -> bool {
+    let had_records = line.offsets.recovery_point.max(line.offsets.high_watermark) > Offset(0);
+    had_records || line.state == LogState::Missing
 }
 
 /// Gives the catalog the starts in all lines of all checkpoints.
@@ -338,7 +342,7 @@ impl Scan<'_> {
             let (first_base, last_base) = files.segment_range(path)?.unwrap_or_default();
             entry.offsets = assume_offsets(first_base, last_base);
             entry.is_start_unknown = true;
-            entry.distrust(LogState::Truncated);
+            entry.distrust(if self.replaces_other_log(found, topic) { LogState::Missing } else { LogState::Truncated });
         }
 
         // A lost checkpoint may have been the only record of a deletion or a compaction (T6). The log's last user may
@@ -352,6 +356,14 @@ impl Scan<'_> {
         }
         self.add(found, entry);
         Ok(())
+    }
+
+    /// Returns whether an unlisted directory stands where its disk's checkpoint lists another log of the partition. It
+    /// then lacks whatever was written to that log.
+    fn replaces_other_log(&self, found: &FoundLog, topic: TopicId) -> bool {
+        let lines = self.saved.get(&(found.log.partition, found.log.topic.as_str().into()));
+        let is_replaced = |line: &Entry| line.disk == found.disk && line.manifest.topic == topic && shows_loss(line);
+        found.place() == Place::Top && lines.into_iter().flatten().any(is_replaced)
     }
 
     /// Returns the start offset of a log if its files agree with `claimed`. Logs a warning if they do not.
@@ -369,9 +381,9 @@ impl Scan<'_> {
     /// Gives a log whose start offset is unknown the one that its files confirm, if there is one.
     fn find_start(&self, found: &FoundLog, entry: &mut Entry) {
         // If the start offset cannot be recalled, the attempt to confirm it reports the failure.
-        let is_own = entry.manifest.generation != Generation::UNKNOWN;
+        let is_identified = entry.manifest.generation != Generation::UNKNOWN;
         let files = &self.dirs[found.disk].files;
-        let recalled = if is_own { files.recall_start(&found.log.path).unwrap_or_default() } else { None };
+        let recalled = if is_identified { files.recall_start(&found.log.path).unwrap_or_default() } else { None };
 
         // A first segment above the saved start offset shows a loss, which must be noticed when the log is opened. So
         // the claimed offset is kept even if the files begin later.

@@ -3,11 +3,13 @@
 use std::fs;
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use dohle::base::ids::{LeaderEpoch, LogState, Offset, PartitionEpoch};
 use dohle::metadata::MetadataRecord;
 use dohle::metadata::partitions::{Partition as Assigned, PartitionState, ReplicaSet};
 use dohle::metadata::record::PartitionChange;
+use dohle::partition::Partition;
 
 use super::{Migration, RECORDS, SIZES_FILE, assert_offline, copy_with_gaps, describe_offline, write_segment_sizes};
 use crate::replication::cluster::{batch, flush, settings};
@@ -115,6 +117,12 @@ fn a_manifest_that_a_crash_has_cut_after_the_topic_id_is_not_taken_for_kafkas() 
     assert_eq!(node.log_dirs.watch_strays().borrow().as_ref().unwrap().len(), 1);
 }
 
+fn roll_at_every_append(partition: &Arc<Partition>, leader_epoch: i32) {
+    let mut settings = settings();
+    settings.log.segment_bytes = 100;
+    partition.configure(settings, &sole_leader(leader_epoch)).unwrap();
+}
+
 impl Migration {
     /// Adopts a copy, and flushes two more records in leader epoch 1. Each gets its own segment if `rolls` is set.
     fn adopt_and_flush(&self, rolls: bool) -> Node {
@@ -123,9 +131,7 @@ impl Migration {
         let partition = node.replica(TOPIC);
         lead_and_append(&partition, 1, 1);
         if rolls {
-            let mut settings = settings();
-            settings.log.segment_bytes = 100;
-            partition.configure(settings, &sole_leader(1)).unwrap();
+            roll_at_every_append(&partition, 1);
         }
         lead_and_append(&partition, 1, 1);
         flush(&partition);
@@ -184,6 +190,40 @@ fn a_log_whose_segment_was_overwritten_with_other_records_is_refused_or_counts_a
                     assert_offline(&migration.start_with_policy("delete"), "do not hold the records");
                 }
             }
+        }
+    }
+}
+
+#[test]
+fn an_only_replica_with_records_of_an_older_epoch_than_it_has_written_counts_as_missing() {
+    // Kafka's segment replaces a sealed segment, the last flushed records, or records that were never flushed.
+    for (rolls, is_flushed, is_closed) in
+        [(true, true, true), (true, true, false), (false, true, true), (false, false, false)]
+    {
+        let migration = Migration::new();
+        migration.copy_partition(0);
+        let node = migration.start_and_adopt();
+        let partition = node.replica(TOPIC);
+        lead_and_append(&partition, 5, 2);
+        if rolls {
+            roll_at_every_append(&partition, 5);
+            lead_and_append(&partition, 5, 2);
+        }
+        if is_flushed {
+            flush(&partition);
+        }
+        node.log_dirs.checkpoint_all(0).unwrap();
+        if is_closed {
+            node.log_dirs.close_all();
+        }
+        drop((partition, node));
+        migration.copy_later_segment(END..END + 1);
+
+        for _ in 0..2 {
+            let node = migration.start_as_only_replica();
+            let state = node.log_dirs.state_of(&node.replica(TOPIC));
+            assert_eq!(state, LogState::Missing, "rolls: {rolls}, flushed: {is_flushed}, closed: {is_closed}");
+            node.log_dirs.close_all();
         }
     }
 }
@@ -251,7 +291,7 @@ fn a_segment_that_has_grown_through_a_repair_is_accepted() {
 }
 
 #[test]
-fn a_directory_that_is_put_back_after_a_replacement_keeps_its_start_offset() {
+fn a_directory_that_is_put_back_after_a_replacement_keeps_its_start_offset_and_counts_as_missing() {
     for is_copy_imported in [true, false] {
         for has_lost_first_segment in [true, false] {
             let migration = Migration::new();
@@ -268,8 +308,10 @@ fn a_directory_that_is_put_back_after_a_replacement_keeps_its_start_offset() {
 
             fs::remove_dir_all(migration.copy_path()).unwrap();
             fs::rename(old, migration.copy_path()).unwrap();
-            let ends = migration.start_with_policy("delete").replica(TOPIC).log_ends();
+            let node = migration.start_with_policy("delete");
+            let ends = node.replica(TOPIC).log_ends();
             assert_eq!((ends.log_start, ends.end), (Offset(END + 1), Offset(END + 2)), "imported: {is_copy_imported}");
+            assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Missing, "imported: {is_copy_imported}");
         }
     }
 }
