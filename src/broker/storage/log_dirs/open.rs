@@ -471,8 +471,9 @@ fn has_other_records(opened: &RecoveredLog, entry: &Entry, is_last_copy: bool) -
     let log = &opened.log;
     let saved = entry.offsets;
 
-    // The last copy is its own leader, so it never goes back to an older epoch. Any other replica can, after a
-    // truncation, and its leader compares the epochs in any case.
+    // Only a follower goes back to an older epoch, after a truncation, and its leader compares the epochs in any case.
+    // The last copy may instead have a damaged epoch file, or one from its time as a follower. That costs no records,
+    // because an operator can accept them.
     if is_last_copy && opened.has_older_batch && saved.fingerprint != Fingerprint::UNKNOWN {
         return Ok(true);
     }

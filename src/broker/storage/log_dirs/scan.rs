@@ -175,16 +175,17 @@ pub(super) fn build_catalog(
     // The remaining lines have no directory. Without them, a replica that has lost its records would look like a new
     // one, and get an empty log that counts as intact.
     let Scan { saved, mut catalog, .. } = scan;
-    for entry in saved.into_values().flatten().filter(shows_loss) {
-        catalog.insert(Entry { end: None, bytes: None, ..entry });
+    for entry in saved.into_values().flatten() {
+        if has_records(&entry) || entry.state == LogState::Missing {
+            catalog.insert(Entry { end: None, bytes: None, ..entry });
+        }
     }
     catalog
 }
 
-/// Returns whether a line that has no directory shows that its replica has lost records.
-fn shows_loss(line: &Entry) -> bool {
-    let had_records = line.offsets.recovery_point.max(line.offsets.high_watermark) > Offset(0);
-    had_records || line.state == LogState::Missing
+/// Returns whether a line shows that its log has had records.
+fn has_records(line: &Entry) -> bool {
+    line.offsets.recovery_point.max(line.offsets.high_watermark) > Offset(0)
 }
 
 /// Gives the catalog the starts in all lines of all checkpoints.
@@ -362,8 +363,10 @@ impl Scan<'_> {
     /// then lacks whatever was written to that log.
     fn replaces_other_log(&self, found: &FoundLog, topic: TopicId) -> bool {
         let lines = self.saved.get(&(found.log.partition, found.log.topic.as_str().into()));
-        let is_replaced = |line: &Entry| line.disk == found.disk && line.manifest.topic == topic && shows_loss(line);
-        found.place() == Place::Top && lines.into_iter().flatten().any(is_replaced)
+        let mut lines = lines.into_iter().flatten().filter(|it| it.disk == found.disk && it.manifest.topic == topic);
+
+        // The offsets of a copy from Kafka do not show its records until it has been imported.
+        found.place() == Place::Top && lines.any(|line| has_records(line) || line.manifest.is_import_pending)
     }
 
     /// Returns the start offset of a log if its files agree with `claimed`. Logs a warning if they do not.

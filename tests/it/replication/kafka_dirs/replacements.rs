@@ -10,11 +10,12 @@ use dohle::metadata::MetadataRecord;
 use dohle::metadata::partitions::{Partition as Assigned, PartitionState, ReplicaSet};
 use dohle::metadata::record::PartitionChange;
 use dohle::partition::Partition;
+use tempfile::TempDir;
 
 use super::{Migration, RECORDS, SIZES_FILE, assert_offline, copy_with_gaps, describe_offline, write_segment_sizes};
 use crate::replication::cluster::{batch, flush, settings};
 use crate::replication::node::{
-    ME, NAME, Node, OTHER, PARTITION, Setup, TOPIC, image_of, lead_and_append, sole_leader,
+    ME, NAME, Node, OTHER, PARTITION, Setup, TOPIC, image_of, lead_and_append, leaderless, sole_leader,
 };
 
 const END: i64 = RECORDS as i64;
@@ -314,6 +315,23 @@ fn a_directory_that_is_put_back_after_a_replacement_keeps_its_start_offset_and_c
             assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Missing, "imported: {is_copy_imported}");
         }
     }
+}
+
+#[test]
+fn a_directory_that_is_rescued_from_a_removed_disk_has_replaced_no_log() {
+    let root = TempDir::new().unwrap();
+    let root = root.path();
+    let image = image_of(TOPIC, NAME, leaderless());
+    let start = |names: &[&str]| Setup::new(root, names).start(dohle::host::world(), &image);
+    let node = start(&["b"]);
+    lead_and_append(&node.replica(TOPIC), 1, 2);
+    node.log_dirs.close_all();
+
+    // This run notes in its checkpoint that the replica is missing.
+    start(&["a"]).log_dirs.close_all();
+    fs::rename(root.join(format!("b/{NAME}-0")), root.join(format!("a/{NAME}-0"))).unwrap();
+    let node = start(&["a"]);
+    assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Truncated);
 }
 
 #[test]
