@@ -6,8 +6,8 @@
 //! - A line without a directory stays in the catalog if the log ever had records, as evidence that they are lost.
 //! - A directory without a line is new if the last run created it. Otherwise, it counts as truncated, and its
 //!   first leader epoch gives its start offset. If the whole checkpoint is lost, nothing gives the start of its remote
-//!   records, so the next recovery needs a decision about them. If it has taken the place of a log that had records,
-//!   it counts as missing.
+//!   records, so the next recovery needs a decision about them. If it has taken the place of another log, it counts as
+//!   missing.
 //! - A directory without a readable manifest gets it back from the line with its name. If there is none, it gets a new
 //!   topic id, so that it is kept as a stray and can be adopted. On a disk that has Kafka's checkpoint, it then counts
 //!   as a copy from Kafka.
@@ -359,14 +359,16 @@ impl Scan<'_> {
         Ok(())
     }
 
-    /// Returns whether an unlisted directory stands where its disk's checkpoint lists another log of the partition. It
-    /// then lacks whatever was written to that log.
+    /// Returns whether an unlisted directory has taken the place of another log of the partition, on any disk. It then
+    /// lacks whatever was written to that log.
     fn replaces_other_log(&self, found: &FoundLog, topic: TopicId) -> bool {
         let lines = self.saved.get(&(found.log.partition, found.log.topic.as_str().into()));
-        let mut lines = lines.into_iter().flatten().filter(|it| it.disk == found.disk && it.manifest.topic == topic);
+        let mut lines = lines.into_iter().flatten().filter(|line| line.manifest.topic == topic);
 
-        // The offsets of a copy from Kafka do not show its records until it has been imported.
-        found.place() == Place::Top && lines.any(|line| has_records(line) || line.manifest.is_import_pending)
+        // A log can have records that are newer than its line. But a line with neither a generation nor records only
+        // notes that the log was on a lost disk, from which this directory may have been rescued.
+        let describes_log = |line: &Entry| line.manifest.generation != Generation::UNKNOWN || has_records(line);
+        found.place() == Place::Top && lines.any(describes_log)
     }
 
     /// Returns the start offset of a log if its files agree with `claimed`. Logs a warning if they do not.

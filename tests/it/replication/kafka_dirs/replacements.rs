@@ -335,6 +335,23 @@ fn a_directory_that_is_rescued_from_a_removed_disk_has_replaced_no_log() {
 }
 
 #[test]
+fn a_directory_that_replaces_a_log_counts_as_missing_even_on_another_disk_and_after_a_crash() {
+    let migration = Migration::new();
+    let root = migration.root.path();
+    let image = image_of(TOPIC, NAME, leaderless());
+    let start = || Setup::new(root, &["a", "b"]).start(dohle::host::world(), &image);
+    let node = start();
+    node.checkpoint();
+    lead_and_append(&node.replica(TOPIC), 1, 2);
+    drop(node);
+
+    fs::remove_dir_all(migration.copy_path()).unwrap();
+    fs::rename(migration.original.path().join(format!("a/{NAME}-0")), root.join(format!("b/{NAME}-0"))).unwrap();
+    let node = start();
+    assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Missing);
+}
+
+#[test]
 fn a_log_keeps_its_start_offset_if_a_list_is_added_and_deleted_again() {
     let migration = Migration::new();
     migration.adopt_and_trim(END + 1, false);
