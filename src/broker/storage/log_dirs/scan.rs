@@ -343,7 +343,11 @@ impl Scan<'_> {
             let (first_base, last_base) = files.segment_range(path)?.unwrap_or_default();
             entry.offsets = assume_offsets(first_base, last_base);
             entry.is_start_unknown = true;
-            entry.distrust(if self.replaces_other_log(found, topic) { LogState::Missing } else { LogState::Truncated });
+
+            // A checkpoint from before the log's creation cannot list it, and its lines are about earlier logs.
+            let is_newer = last_run.is_some_and(|run| run.epoch < manifest.generation.run);
+            let is_replacement = !is_newer && self.replaces_other_log(found, topic);
+            entry.distrust(if is_replacement { LogState::Missing } else { LogState::Truncated });
         }
 
         // A lost checkpoint may have been the only record of a deletion or a compaction (T6). The log's last user may

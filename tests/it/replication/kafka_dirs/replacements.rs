@@ -352,6 +352,23 @@ fn a_directory_that_replaces_a_log_counts_as_missing_even_on_another_disk_and_af
 }
 
 #[test]
+fn a_log_that_is_newer_than_its_disks_checkpoint_has_replaced_no_log() {
+    let migration = Migration::new();
+    let checkpoint = migration.root.path().join("a/checkpoint");
+    migration.start_with_policy("delete").log_dirs.close_all();
+    let stale = fs::read(&checkpoint).unwrap();
+
+    // The replica is reassigned away and back, while no checkpoint can be written.
+    let elsewhere = image_of(TOPIC, NAME, Assigned { replicas: [OTHER].into(), state: PartitionState::default() });
+    Setup::new(migration.root.path(), &["a"]).start(dohle::host::world(), &elsewhere).log_dirs.close_all();
+    lead_and_append(&migration.start_with_policy("delete").replica(TOPIC), 1, 2);
+    fs::write(checkpoint, stale).unwrap();
+
+    let node = migration.start_with_policy("delete");
+    assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Truncated);
+}
+
+#[test]
 fn a_log_keeps_its_start_offset_if_a_list_is_added_and_deleted_again() {
     let migration = Migration::new();
     migration.adopt_and_trim(END + 1, false);
