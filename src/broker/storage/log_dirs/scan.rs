@@ -166,7 +166,7 @@ pub(super) fn build_catalog(
         !scan.claim(found, |entry| entry.disk == found.disk && found.may_be(entry) && !has_other_files())
     });
     for found in unmatched {
-        if let Err(error) = scan.add_unlisted(&found, &disks[found.disk]) {
+        if let Err(error) = scan.add_unlisted(&found, disks) {
             let path = found.log.path.display();
             warn!(event = "partition.unreadable", %path, %error, "failed to read a directory; it is left as it is");
         }
@@ -303,7 +303,8 @@ impl Scan<'_> {
     }
 
     /// Adds a directory that no checkpoint lists.
-    fn add_unlisted(&mut self, found: &FoundLog, contents: &DiskContents) -> Result<(), LogError> {
+    fn add_unlisted(&mut self, found: &FoundLog, disks: &[DiskContents]) -> Result<(), LogError> {
+        let contents = &disks[found.disk];
         let last_run = contents.run.as_ref();
         let files = &self.dirs[found.disk].files;
         let path = &found.log.path;
@@ -335,18 +336,14 @@ impl Scan<'_> {
         // A log that the last run created after its last checkpoint has no line yet, and the offsets of a new log are
         // right for it. Any other directory has an unknown past.
         let mut entry = Entry::new(manifest, "".into(), found.disk, found.place());
-        let is_from_last_run = manifest.node == self.meta.node
-            && !manifest.generation.is_foreign()
-            && last_run.is_some_and(|run| run.epoch == manifest.generation.run);
-        if !is_from_last_run {
+        let created = self.own_generation(&manifest);
+        let is_from_last_run = created.zip(last_run).is_some_and(|(created, run)| created.run == run.epoch);
+        let is_replacement = self.replaces_other_log(found, &manifest, disks);
+        if is_replacement || !is_from_last_run {
             // Without the offsets, recovery would take deleted segments for the losses of a crash.
             let (first_base, last_base) = files.segment_range(path)?.unwrap_or_default();
             entry.offsets = assume_offsets(first_base, last_base);
             entry.is_start_unknown = true;
-
-            // A checkpoint from before the log's creation cannot list it, and its lines are about earlier logs.
-            let is_newer = last_run.is_some_and(|run| run.epoch < manifest.generation.run);
-            let is_replacement = !is_newer && self.replaces_other_log(found, topic);
             entry.distrust(if is_replacement { LogState::Missing } else { LogState::Truncated });
         }
 
@@ -363,16 +360,32 @@ impl Scan<'_> {
         Ok(())
     }
 
+    /// Returns the generation of a log that this node has created. Only that can be compared with its own runs.
+    fn own_generation(&self, manifest: &Manifest) -> Option<Generation> {
+        let is_own = manifest.node == self.meta.node && !manifest.generation.is_foreign();
+        is_own.then_some(manifest.generation)
+    }
+
     /// Returns whether an unlisted directory has taken the place of another log of the partition, on any disk. It then
     /// lacks whatever was written to that log.
-    fn replaces_other_log(&self, found: &FoundLog, topic: TopicId) -> bool {
+    fn replaces_other_log(&self, found: &FoundLog, manifest: &Manifest, disks: &[DiskContents]) -> bool {
         let lines = self.saved.get(&(found.log.partition, found.log.topic.as_str().into()));
-        let mut lines = lines.into_iter().flatten().filter(|line| line.manifest.topic == topic);
+        let mut lines = lines.into_iter().flatten().filter(|line| line.manifest.topic == manifest.topic);
 
         // A log can have records that are newer than its line. But a line with neither a generation nor records only
         // notes that the log was on a lost disk, from which this directory may have been rescued.
         let describes_log = |line: &Entry| line.manifest.generation != Generation::UNKNOWN || has_records(line);
-        found.place() == Place::Top && lines.any(describes_log)
+
+        // A deleted log keeps its line until the next checkpoint, so a crash can leave that line next to its successor.
+        let created = self.own_generation(manifest);
+        let is_earlier_log = |line: &Entry| {
+            let (Some(created), Some(run)) = (created, &disks[line.disk].run) else { return false };
+            let listed = line.manifest.generation;
+
+            // An operator may have brought an older log back, so only the logs of one run are ordered by generation.
+            if listed.run == created.run { listed < created } else { run.epoch <= created.run }
+        };
+        found.place() == Place::Top && lines.any(|line| describes_log(line) && !is_earlier_log(line))
     }
 
     /// Returns the start offset of a log if its files agree with `claimed`. Logs a warning if they do not.

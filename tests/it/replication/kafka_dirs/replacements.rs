@@ -3,12 +3,13 @@
 use std::fs;
 use std::ops::Range;
 use std::path::PathBuf;
+use std::process::Command;
 use std::sync::Arc;
 
 use dohle::base::ids::{LeaderEpoch, LogState, Offset, PartitionEpoch};
-use dohle::metadata::MetadataRecord;
 use dohle::metadata::partitions::{Partition as Assigned, PartitionState, ReplicaSet};
 use dohle::metadata::record::PartitionChange;
+use dohle::metadata::{Image, MetadataRecord};
 use dohle::partition::Partition;
 use tempfile::TempDir;
 
@@ -366,6 +367,83 @@ fn a_log_that_is_newer_than_its_disks_checkpoint_has_replaced_no_log() {
 
     let node = migration.start_with_policy("delete");
     assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Truncated);
+}
+
+#[test]
+fn an_earlier_copy_of_a_replica_counts_as_missing_in_the_place_of_a_later_one() {
+    for disk in ["a", "b"] {
+        let root = TempDir::new().unwrap();
+        let root = root.path();
+        let start = |image: &Image| Setup::new(root, &["a", "b"]).start(dohle::host::world(), image);
+        start(&Image::default()).log_dirs.close_all();
+        let stale = fs::read(root.join("b/checkpoint")).unwrap();
+
+        let mut node = start(&image_of(TOPIC, NAME, leaderless()));
+        lead_and_append(&node.replica(TOPIC), 1, 2);
+        let (replica, backup) = (root.join(format!("a/{NAME}-0")), root.join("backup"));
+        assert!(Command::new("cp").arg("-a").args([&replica, &backup]).status().unwrap().success());
+
+        reassign_away_and_back(&mut node);
+        lead_and_append(&node.replica(TOPIC), 10, 3);
+        node.log_dirs.close_all();
+
+        // The checkpoint of the other disk is older than both copies, as if that disk had been out of use.
+        fs::write(root.join("b/checkpoint"), stale).unwrap();
+        fs::remove_dir_all(replica).unwrap();
+        fs::rename(backup, root.join(format!("{disk}/{NAME}-0"))).unwrap();
+        let node = start(&node.image);
+        assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Missing, "disk {disk}");
+    }
+}
+
+#[test]
+fn a_log_that_was_created_again_just_before_a_crash_has_replaced_no_log() {
+    let migration = Migration::new();
+    let checkpoint = migration.root.path().join("a/checkpoint");
+    let mut node = migration.start_with_policy("delete");
+    lead_and_append(&node.replica(TOPIC), 1, 2);
+    node.checkpoint();
+    let stale = fs::read(&checkpoint).unwrap();
+
+    reassign_away_and_back(&mut node);
+    lead_and_append(&node.replica(TOPIC), 10, 3);
+    let image = node.image.clone();
+    drop(node);
+    fs::write(checkpoint, stale).unwrap();
+
+    let node = Setup::new(migration.root.path(), &["a"]).start(dohle::host::world(), &image);
+    assert_eq!(node.replica(TOPIC).log_ends().end, Offset(3));
+    assert_ne!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Missing);
+}
+
+/// Makes a node delete its log, and create another one for the same partition.
+fn reassign_away_and_back(node: &mut Node) {
+    for (replicas, epoch) in [(&[OTHER][..], 1), (&[ME, OTHER], 2)] {
+        let state = PartitionState {
+            leader_epoch: LeaderEpoch(10),
+            partition_epoch: PartitionEpoch(epoch),
+            ..Default::default()
+        };
+        let partitions = vec![(PARTITION, Assigned { replicas: replicas.into(), state })];
+        node.apply(&[MetadataRecord::PartitionsReassigned { topic: TOPIC, partitions }]);
+        node.remove_discarded();
+    }
+}
+
+#[test]
+fn a_directory_from_another_node_counts_as_missing_even_if_that_node_has_registered_later() {
+    let migration = Migration::new();
+    let node = migration.start_with_policy("delete");
+    lead_and_append(&node.replica(TOPIC), 1, 2);
+    node.log_dirs.close_all();
+
+    let creation = format!("generation: 99.1\ncreated: node {OTHER}, leader epoch 0, intact");
+    let body = format!("version:  0\ntopic_id: {TOPIC}\npartition: 0\n{creation}\n");
+    let manifest = format!("{body}crc: {:08x}\n", crc32c::crc32c(body.as_bytes()));
+    fs::write(migration.copy_path().join("partition.metadata"), manifest).unwrap();
+
+    let node = migration.start_with_policy("delete");
+    assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Missing);
 }
 
 #[test]
