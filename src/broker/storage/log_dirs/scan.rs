@@ -376,14 +376,15 @@ impl Scan<'_> {
         // notes that the log was on a lost disk, from which this directory may have been rescued.
         let describes_log = |line: &Entry| line.manifest.generation != Generation::UNKNOWN || has_records(line);
 
-        // A deleted log keeps its line until the next checkpoint, so a crash can leave that line next to its successor.
+        // A deleted log keeps its line until the next checkpoint, so a crash can leave that line next to a new log.
         let created = self.own_generation(manifest);
         let is_earlier_log = |line: &Entry| {
             let (Some(created), Some(run)) = (created, &disks[line.disk].run) else { return false };
             let listed = line.manifest.generation;
+            let is_successor = listed.run == created.run && listed > created;
 
-            // An operator may have brought an older log back, so only the logs of one run are ordered by generation.
-            if listed.run == created.run { listed < created } else { run.epoch <= created.run }
+            // A later run may have written to any log that it lists, because an operator can bring an older one back.
+            run.epoch <= created.run && !is_successor
         };
         found.place() == Place::Top && lines.any(|line| describes_log(line) && !is_earlier_log(line))
     }

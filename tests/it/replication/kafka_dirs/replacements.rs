@@ -370,7 +370,7 @@ fn a_log_that_is_newer_than_its_disks_checkpoint_has_replaced_no_log() {
 }
 
 #[test]
-fn an_earlier_copy_of_a_replica_counts_as_missing_in_the_place_of_a_later_one() {
+fn two_logs_of_one_run_each_count_as_missing_in_the_place_of_the_other() {
     for disk in ["a", "b"] {
         let root = TempDir::new().unwrap();
         let root = root.path();
@@ -389,10 +389,18 @@ fn an_earlier_copy_of_a_replica_counts_as_missing_in_the_place_of_a_later_one() 
 
         // The checkpoint of the other disk is older than both copies, as if that disk had been out of use.
         fs::write(root.join("b/checkpoint"), stale).unwrap();
-        fs::remove_dir_all(replica).unwrap();
-        fs::rename(backup, root.join(format!("{disk}/{NAME}-0"))).unwrap();
+        let (restored, later) = (root.join(format!("{disk}/{NAME}-0")), root.join("later"));
+        fs::rename(&replica, &later).unwrap();
+        fs::rename(backup, &restored).unwrap();
         let node = start(&node.image);
-        assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Missing, "disk {disk}");
+        assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Missing, "earlier log, disk {disk}");
+        lead_and_append(&node.replica(TOPIC), 10, 1);
+        node.log_dirs.close_all();
+
+        fs::remove_dir_all(restored).unwrap();
+        fs::rename(later, replica).unwrap();
+        let node = start(&node.image);
+        assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Missing, "later log, disk {disk}");
     }
 }
 
