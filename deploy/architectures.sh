@@ -12,7 +12,7 @@ debian_architecture() {
 }
 
 # Sets the array `emulator` to the command that runs programs of an architecture, which is empty for this machine's own.
-# The C and C++ libraries are those of the cross compiler. Needs packages.sh.
+# The C libraries are those of the cross compiler. Needs packages.sh.
 # shellcheck disable=SC2034 # the caller uses the array
 find_emulator() {
     emulator=()

@@ -11,12 +11,15 @@
 set -euo pipefail
 repository=$(cd "$(dirname "$0")/.." && pwd)
 compare=$repository/tests/bench/compare.py
+source "$repository/deploy/packages.sh"
 
-packages=(python3 build-essential openssl default-jre-headless maven)
 case " $* " in
     *" --help "* | *" -h "* | *" --render "*) exec "$compare" "$@" ;;
+esac
+require_toolchains gcc java maven python
+packages=(openssl)
+case " $* " in
     *" --dohle"[\ =]*)
-        source "$repository/deploy/packages.sh"
         install_packages "${packages[@]}"
         exec "$compare" "$@"
         ;;

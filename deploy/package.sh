@@ -45,12 +45,12 @@ print_dependencies() {
     headers=$("$tools-objdump" --private-headers "$staging/dohle")
     while read -r _ library; do
         case $library in
-            ld-linux-* | libc.so.6 | libm.so.6 | libgcc_s.so.1 | libstdc++.so.6) ;;
+            ld-linux-* | libc.so.6 | libm.so.6 | libgcc_s.so.1) ;;
             *) echo "error: the binary needs $library, which the package does not provide" >&2 && exit 1 ;;
         esac
     done < <(grep -w NEEDED <<<"$headers")
     glibc=$(grep -oP ' GLIBC_\K[0-9.]+' <<<"$headers" | sort --version-sort | tail -n 1)
-    echo "libc6 (>= $glibc), libgcc-s1, libstdc++6 (>= $("$tools-g++" -dumpversion))"
+    echo "libc6 (>= $glibc), libgcc-s1"
 }
 
 write_deb() {

@@ -1,4 +1,4 @@
-# Installs Debian packages. Sourced by the scripts that need them.
+# Installs Debian packages, and checks the toolchains that Debian lacks. Sourced by the scripts that need them.
 # shellcheck shell=bash
 
 # Installs those of the given packages that are missing. On a terminal, prompts before it uses sudo.
@@ -39,6 +39,29 @@ install_without_service() {
     [ "$(id -u)" -eq 0 ] || sudo=(sudo)
     "${sudo[@]}" invoke-rc.d --quiet "$1" stop || echo "warning: failed to stop the $1 service" >&2
     "${sudo[@]}" update-rc.d "$1" disable || echo "warning: failed to disable the $1 service" >&2
+}
+
+# Fails with a message unless all given toolchains are recent enough: gcc, go, java, maven, node or python. The scripts
+# do not install them, because Debian's versions are too old.
+require_toolchains() {
+    local toolchain minimum query found status=0
+    for toolchain in "$@"; do
+        case $toolchain in
+            gcc) minimum=16 query=(gcc -dumpversion) ;;
+            go) minimum=1.27 query=(go env GOVERSION) ;;
+            java) minimum=25 query=(javac --version) ;;
+            maven) minimum=3.10 query=(mvn --batch-mode --version) ;;
+            node) minimum=26 query=(node --version) ;;
+            python) minimum=3.15 query=(python3 --version) ;;
+        esac
+        # The version is the first number that is not part of a colour code.
+        found=$("${query[@]}" 2>/dev/null | grep -oP '(^|[ a-z])\K[0-9]+(\.[0-9]+)*' | sed -n 1p) || true
+        if printf '%s\n' "$minimum" "$found" | sort --version-sort --check=quiet; then continue; fi
+        echo "error: $toolchain $minimum or later is required, but ${found:-none} was found" >&2
+        echo "hint: install it, and check the version with ${query[*]}" >&2
+        status=1
+    done
+    return $status
 }
 
 is_installed() {

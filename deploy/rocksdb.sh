@@ -87,11 +87,23 @@ rocksdb_plan() {
     fi
 }
 
+rocksdb_compiler() {
+    if [ -n "${cross_architecture:-}" ]; then echo "$cross_architecture-linux-gnu-g++"; else echo "${CXX:-g++}"; fi
+}
+
+# Makes the linker take the C++ runtime from the compiler's archive, which it finds in the directory $1 before it finds
+# the shared library. A binary would otherwise not start on a system whose runtime is older than the compiler, such as
+# Debian 12 with GCC 16. Some distributions package the archive separately; without it, the shared library is used.
+link_cxx_runtime_statically() {
+    local archive
+    archive=$("$(rocksdb_compiler)" -print-file-name=libstdc++.a)
+    if [ -f "$archive" ]; then ln -sf "$archive" "$1/"; fi
+}
+
 compile_rocksdb() {
-    local crate=$1 lz4=$2 directory=$3 flags=$4 parts=$5 jobs=$6 niceness=$7 compiler=${CXX:-g++} archiver=ar
-    if [ -n "${cross_architecture:-}" ]; then
-        compiler=$cross_architecture-linux-gnu-g++ archiver=$cross_architecture-linux-gnu-ar
-    fi
+    local crate=$1 lz4=$2 directory=$3 flags=$4 parts=$5 jobs=$6 niceness=$7 compiler
+    local archiver=${cross_architecture:+$cross_architecture-linux-gnu-}ar
+    compiler=$(rocksdb_compiler)
     rm -f "$directory"/*.{cc,o,part} # left by an interrupted build
     write_rocksdb_parts "$crate" "$directory" "$parts"
     echo "Compiling RocksDB with ${flags##* } (parts: $parts, jobs: $jobs). This takes minutes, but only once."
@@ -112,13 +124,15 @@ cargo_settings() {
 
 build_rocksdb() {
     [ "$(uname -s)" = Linux ] && [ -z "${ROCKSDB_LIB_DIR:-}" ] || return 0
-    local cargo_packages crate lz4 flags target root variant niceness parts jobs run_cargo_concurrently
+    local cargo_packages crate lz4 flags inputs target root variant niceness parts jobs run_cargo_concurrently
     local for_checkout=true
     flags=$(rocksdb_flags) || return 0
     cargo_packages=$(cargo metadata --format-version 1 --locked)
     crate=$(source_dir librocksdb-sys) lz4=$(source_dir lz4-sys)
     target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
-    root=$target/rocksdb/$(basename "$crate")-$(echo "$flags $rocksdb_unused" | cksum | cut -d' ' -f1)
+    # The library must match the C++ runtime, so each version of the compiler builds its own.
+    inputs="$flags $rocksdb_unused $("$(rocksdb_compiler)" -dumpversion)"
+    root=$target/rocksdb/$(basename "$crate")-$(cksum <<<"$inputs" | cut -d' ' -f1)
     [ -z "${cross_architecture:-}" ] || for_checkout=false
     # Cargo compiles the dependencies on all processors, and then Dohle mostly on one. A lower priority moves RocksDB's
     # work into that second phase. The optimised variant takes too long to fit into it, so it must get further before.
@@ -137,6 +151,7 @@ build_rocksdb() {
     flock -n 8 || { echo "Waiting for another build of RocksDB to finish." && flock 8; }
     mkdir -p "$variant"
     cargo_settings "$root" >"$root/cargo.toml"
+    link_cxx_runtime_statically "$root"
     if [ ! -e "$variant/librocksdb.a" ]; then
         if $for_checkout; then rm -f target/native/cargo.toml; fi
         read -r parts jobs run_cargo_concurrently <<<"$(rocksdb_plan "$(memory_mib)" "$(nproc)")"

@@ -93,10 +93,15 @@ run_containers() {
     run_step containers "${sudo[@]}" tests/containers.sh
 }
 
-# Installs the Debian packages and then the client libraries that the given areas need.
+# Checks the toolchains that the given areas need, and installs their Debian packages and then their client libraries.
 install_areas() {
-    local area packages=() clients=() started=$SECONDS
+    local area toolchains=() packages=() clients=() started=$SECONDS
     for area in "$@"; do add_requirements "$area"; done
+    # shellcheck disable=SC2046 # toolchain names contain no spaces
+    if ! require_toolchains $(unique "${toolchains[@]}"); then
+        [ "${CI:-}" != true ] || exit 1
+        echo "warning: the tests that need these toolchains will be skipped, or may fail" >&2
+    fi
     # shellcheck disable=SC2046 # package names contain no spaces
     install_packages $(unique "${packages[@]}")
     if [[ $* = *prometheus* ]]; then install_without_service prometheus; fi
@@ -105,23 +110,14 @@ install_areas() {
     step_times+=("install $((SECONDS - started)) s")
 }
 
-# Adds an area's Debian packages to `packages`, and its scripts in tests/clients to `clients`.
+# Adds an area's requirements to `toolchains`, to `packages` (Debian's), and to `clients` (scripts in tests/clients).
 add_requirements() {
     local language
     case $1 in
-        java)
-            command -v javac >/dev/null || packages+=(default-jdk-headless)
-            packages+=(default-jre-headless maven curl iproute2) clients+=(kafka-tools)
-            ;;
-        python) packages+=(python3-venv) clients+=(python-client moto-server) ;;
-        go)
-            command -v go >/dev/null || packages+=(golang-go)
-            clients+=(go-client confluent-go-suite grpcurl)
-            ;;
-        node)
-            command -v node >/dev/null || packages+=(nodejs npm)
-            clients+=(node-client)
-            ;;
+        java) toolchains+=(java maven) packages+=(curl iproute2) clients+=(kafka-tools) ;;
+        python) toolchains+=(python) clients+=(python-client moto-server) ;;
+        go) toolchains+=(go) clients+=(go-client confluent-go-suite grpcurl) ;;
+        node) toolchains+=(node) clients+=(node-client) ;;
         all_languages) for language in java python go node; do add_requirements "$language"; done ;;
         browser)
             # The browser tests compare the console with the output of Kafka's tools.

@@ -55,7 +55,7 @@ write_packages() (
     echo licences | tee {.,"$name"}/{THIRD-PARTY-LICENSES.txt,COPYRIGHT-library.html} >/dev/null
     tar -czf "$name.tar.gz" "$name"
     printf '%s\n' "Package: dohle" "Version: $2" "Architecture: $deb_architecture" "Maintainer: Test" \
-        "Depends: libc6 (>= ${3:-2.34}), libstdc++6 (>= 12)" "Description: Test" >deb/DEBIAN/control
+        "Depends: libc6 (>= ${3:-2.34}), libgcc-s1" "Description: Test" >deb/DEBIAN/control
     dpkg-deb --root-owner-group --build deb "dohle_$2_$deb_architecture.deb" >/dev/null
     rm -r "$name" deb
     sha256sum -- * >../SHA256SUMS

@@ -16,7 +16,7 @@ concurrency:
 
 env:
   # The `rust-version` of Cargo.toml. A fixed version keeps new clippy lints from failing unrelated changes.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
   test:
@@ -27,6 +27,7 @@ jobs:
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - uses: ./.github/actions/toolchains
       - uses: actions/cache@v4
         with:
           # The second directory holds Cargo's target directory, the test clients and the lint tools.

@@ -21,12 +21,13 @@ jobs:
           [sim, mutants, fuzz, chaos, cost, neighbour, clients, librdkafka, flink, mirror, streams, tiering,
            soak, kubernetes, advisories]
     env:
-      RUSTUP_TOOLCHAIN: "1.95"
+      RUSTUP_TOOLCHAIN: "1.100"
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - uses: ./.github/actions/toolchains
       # Some tests mount small file systems in a user namespace, which Ubuntu forbids by default.
       - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - if: matrix.job == 'kubernetes' || matrix.job == 'tiering'

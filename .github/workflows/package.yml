@@ -21,7 +21,7 @@ jobs:
       ARCHITECTURE: ${{ matrix.architecture }}
     container:
       # Debian 12 is the oldest system that the binary must run on.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The package test runs systemd in its own namespaces.
       options: --privileged
     steps:

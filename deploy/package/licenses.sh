@@ -62,6 +62,7 @@ crates=$(cargo metadata --locked --format-version 1 | jq -r --arg linked "$linke
 
 echo "Dohle contains the third-party software listed below, and the Rust standard library."
 echo "The licences of the standard library are in COPYRIGHT-library.html."
+echo "It also contains GCC's C++ library, under the GCC Runtime Library Exception 3.1."
 while IFS='|' read -r name version license directory repository; do
     print_crate "$name" "$version" "$license" "$directory" "$repository"
 done <<<"$crates"

@@ -178,7 +178,7 @@ pub(super) async fn run(
         })?;
         report.client_properties = Some(path.display().to_string());
     } else {
-        report.password = Some(password.as_str()).filter(|_| !args.password_stdin);
+        report.password = (!args.password_stdin).then_some(password.as_str());
         report.settings = args.format.map(|format| match format {
             ClientFormat::Java => client_properties(&user.name, &password, ca_certificate),
             ClientFormat::Librdkafka => librdkafka_properties(&user.name, &password, ca_certificate.map(|_| CA_FILE)),

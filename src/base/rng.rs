@@ -4,7 +4,7 @@
 //! [`Entropy`](super::entropy::Entropy) instead.
 
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng as _, SeedableRng};
 
 /// A SplitMix64 generator. A seed yields the same sequence on every platform.
 #[derive(Clone, Debug)]

@@ -156,7 +156,7 @@ impl Node {
         let digest = self.full_log_dirs.iter().fold(digest, |digest, dir| digest.bytes(dir.as_bytes()));
         let digest = self.failed_log_dirs.iter().fold(digest, |it, dir| it.bytes(b"failed").bytes(dir.as_bytes()));
         let digest = self.disk_bytes.into_iter().fold(digest, Digest::word);
-        let digest = self.disk_lost_in.iter().fold(digest, |it, epoch| it.bytes(b"disk lost").word(epoch.0 as u64));
+        let digest = self.disk_lost_in.map_or(digest, |epoch| digest.bytes(b"disk lost").word(epoch.0 as u64));
         let digest = if self.awaits_readmission { digest.bytes(b"awaits readmission") } else { digest };
         let digest = if self.is_cordoned { digest.bytes(b"cordoned") } else { digest };
         let digest = if self.has_schema_registry { digest.bytes(b"schema registry") } else { digest };
@@ -213,8 +213,8 @@ impl Registration {
             digest.pair(u32::from(listener.port), listener.protocol as u32)
         });
         let digest = digest.bytes(self.peer_address.as_bytes()).bytes(self.admin_address.as_bytes());
-        let digest = self.rack.iter().fold(digest, |digest, rack| digest.bytes(rack.as_bytes()));
-        let digest = self.directory_created_at.iter().fold(digest, |digest, at| digest.word(at.0 as u64));
+        let digest = self.rack.as_ref().map_or(digest, |rack| digest.bytes(rack.as_bytes()));
+        let digest = self.directory_created_at.map_or(digest, |at| digest.word(at.0 as u64));
         let digest = self.remembered_brokers.iter().fold(digest, |it, node| it.bytes(b"broker").word(node.0 as u64));
         digest.bytes(self.version.as_bytes()).pair(self.has_remote_store.into(), self.max_feature_level.0)
     }
@@ -381,7 +381,7 @@ fn digest_reports(mut digest: Digest, node: &Node) -> Digest {
     }
     for ((id, index), report) in node.log_reports.iter() {
         digest = digest.bytes(&id.0.0).word(index.0 as u64).pair(report.leader_epoch.0 as u32, report.state as u32);
-        digest = report.end.iter().fold(digest, |digest, end| with_end(digest, index, end));
+        digest = report.end.as_ref().map_or(digest, |end| with_end(digest, index, end));
     }
     for ((id, index), start) in node.saved_starts.iter() {
         digest = start.digest(digest.bytes(b"saved start").bytes(&id.0.0).word(index.0 as u64));

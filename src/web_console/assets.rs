@@ -8,7 +8,7 @@ use http::{HeaderMap, StatusCode};
 
 /// The page may load only the files below, and may contact only its own origin. The hash allows the import map in
 /// `index.html`. Trusted Types make the browser reject any attempt to parse a string as HTML.
-const POLICY: &str = "default-src 'none'; script-src 'self' 'sha256-EPuRUYMnVnVhnk9bd73I4K4rAs0yiIRD4+42qeNgOMQ='; \
+const POLICY: &str = "default-src 'none'; script-src 'self' 'sha256-0mPbklZdgN0zNF8PKGg8HozEneLIJyVu8KYs8i214jU='; \
     style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
     require-trusted-types-for 'script'";
 
@@ -67,8 +67,8 @@ const ASSETS: &[Asset] = assets![
     "theme.js",
     "vendor/htm-3.1.1.js",
     "vendor/htm.LICENSE",
-    "vendor/preact-10.29.8.js",
-    "vendor/preact-hooks-10.29.8.js",
+    "vendor/preact-11.3.0.js",
+    "vendor/preact-hooks-11.3.0.js",
     "vendor/preact.LICENSE",
 ];
 

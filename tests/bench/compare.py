@@ -111,7 +111,7 @@ def stop_clusters(keep=lambda variant, cluster: False):
 
 @functools.cache
 def compile_c(name, *flags):
-    subprocess.check_call(["cc", "-O2", "-march=native", "-pthread", *flags, HERE / f"{name}.c", "-o", work / name])
+    subprocess.check_call(["cc", "-std=c23", "-O2", "-march=native", "-pthread", *flags, HERE / f"{name}.c", "-o", work / name])
     return work / name
 
 

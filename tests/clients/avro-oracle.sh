@@ -3,7 +3,7 @@
 set -euo pipefail
 source "$(dirname "$0")/cache.sh"
 
-version=1.12.0
+version=1.12.2
 home=$cache/avro-$version
 
 fetch() {

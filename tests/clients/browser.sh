@@ -6,8 +6,7 @@
 set -euo pipefail
 source "$(dirname "$0")/cache.sh"
 
-# Later releases of Playwright do not run on Node.js 18, which Debian 12 has.
-packages=(playwright-core@1.61.0 axe-core@4.14.1)
+packages=(playwright-core@1.66.1 axe-core@4.14.2)
 home=$cache/browser-$(cksum <<<"${packages[*]}" | cut -d' ' -f1)
 
 fetch() {

@@ -7,7 +7,7 @@ set -euo pipefail
 source "$(dirname "$0")/cache.sh"
 
 module=github.com/confluentinc/confluent-kafka-go/v2
-version=v2.11.1 # in 2.14, the registry client needs cgo and Azure's SDK
+version=v2.16.1
 home=$cache/confluent-go-$version
 
 fetch() {

@@ -2,7 +2,7 @@
 # Runs the code blocks of docs/stream-processing.md, which kill one of three nodes: `flink-guide.sh PATH/TO/dohle`.
 #
 # The commands must print the output that the guide shows, and the output topic must contain each count exactly once.
-# Needs `java` (17 or newer), `mvn` and `kcat`.
+# Needs `java` (25 or newer), `mvn` and `kcat`.
 set -euo pipefail
 [ $# -eq 1 ] || { echo "usage: flink-guide.sh PATH/TO/dohle" >&2 && exit 2; }
 docs=$(cd "$(dirname "$0")/../../docs" && pwd)

@@ -2,11 +2,11 @@
 # Builds the programs in tests/clients/go with franz-go and runs one: `go-client.sh story HOST:PORT`.
 #
 # The first call builds them in a cache directory (GO_CLIENTS_HOME, or under XDG_CACHE_HOME), using Go's module proxy.
-# `go-client.sh fetch` only builds them. Needs `go` 1.21 or newer, which downloads the toolchain of franz-go.
+# `go-client.sh fetch` only builds them. Needs `go` 1.27 or newer.
 set -euo pipefail
 source "$(dirname "$0")/cache.sh"
 
-clients=(github.com/twmb/franz-go@v1.22.2 github.com/twmb/franz-go/pkg/kadm@v1.18.0
+clients=(github.com/twmb/franz-go@v1.22.6 github.com/twmb/franz-go/pkg/kadm@v1.20.1
     github.com/twmb/franz-go/pkg/sr@v1.9.0)
 source=$(cd "$(dirname "$0")/go" && pwd)
 home=${GO_CLIENTS_HOME:-$cache/go}-$(cat "$0" "$source"/*.go | cksum | cut -d' ' -f1)

@@ -6,7 +6,7 @@
 set -euo pipefail
 source "$(dirname "$0")/cache.sh"
 
-version=${GRPCURL_VERSION:-v1.8.7}
+version=${GRPCURL_VERSION:-v1.9.4}
 home=${GRPCURL_HOME:-$cache/grpcurl-$version}
 
 GOBIN=$home install_once "$home" go install "${go_flags[@]}" "github.com/fullstorydev/grpcurl/cmd/grpcurl@$version"

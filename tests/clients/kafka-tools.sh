@@ -2,14 +2,14 @@
 # Runs one of Apache Kafka's own programs: `kafka-tools.sh kafka-topics --bootstrap-server localhost:9092 --list`.
 #
 # The first call downloads Kafka's jars with Maven into a cache directory (KAFKA_TOOLS_HOME, or under XDG_CACHE_HOME).
-# `kafka-tools.sh fetch` only downloads them and prints that directory. Needs `java` (17 or newer) and `mvn`.
+# `kafka-tools.sh fetch` only downloads them and prints that directory. Needs `java` (25 or newer) and `mvn`.
 set -euo pipefail
 source "$(dirname "$0")/cache.sh"
 
-version=${KAFKA_TOOLS_VERSION:-4.3.1}
+version=${KAFKA_TOOLS_VERSION:-4.4.0}
 # The Maven artifacts: Kafka's tools, the server (whose file formats the tools read), a logger that writes to standard
 # error, Connect with the file and MirrorMaker connectors, Streams, and Testcontainers.
-jars=("org.apache.kafka:kafka-tools:$version" "org.apache.kafka:kafka_2.13:$version" org.slf4j:slf4j-simple:1.7.36
+jars=("org.apache.kafka:kafka-tools:$version" "org.apache.kafka:kafka_2.13:$version" org.slf4j:slf4j-simple:2.0.20
     "org.apache.kafka:connect-runtime:$version" "org.apache.kafka:connect-file:$version"
     "org.apache.kafka:connect-mirror:$version" "org.apache.kafka:kafka-streams:$version"
     org.testcontainers:testcontainers-kafka:2.0.5)

@@ -32,7 +32,7 @@ fetch() {
     local build_dir zstd_header zstd_library
     cargo build --locked --bin dohle
     zstd_header=$(dirname "$(manifest zstd-sys)")/zstd/lib
-    zstd_library=$(dirname "$(find "$target/debug/build" -path '*/zstd-sys-*/out/libzstd.a' -print -quit)")
+    zstd_library=$(dirname "$(find "$target/debug/build" -path '*/zstd-sys/*/out/libzstd.a' -print -quit)")
     build_dir=$(mktemp -d "$home.XXXXXX")
     cp -R "$(dirname "$crate")/librdkafka/." "$build_dir"
     (cd "$build_dir" && ./configure --disable-gssapi --disable-curl --enable-zstd --disable-lz4-ext \

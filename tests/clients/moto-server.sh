@@ -8,7 +8,7 @@ source "$(dirname "$0")/cache.sh"
 
 # `moto[server]` would also install the dependencies of every other AWS service.
 packages=('moto[s3]==5.2.7' flask==3.1.3 flask-cors==6.1.0)
-home=$cache/moto-$(cksum <<<"${packages[*]}" | cut -d' ' -f1)
+home=$cache/moto-$(cksum <<<"${packages[*]} $(python3 --version)" | cut -d' ' -f1)
 
 fetch() {
     python3 -m venv venv

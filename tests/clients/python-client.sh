@@ -7,8 +7,8 @@
 set -euo pipefail
 source "$(dirname "$0")/cache.sh"
 
-clients=(kafka-python==3.0.12 aiokafka==0.14.0 'confluent-kafka[avro,json,protobuf]==2.16.1' httpie==3.2.4)
-home=${PYTHON_CLIENTS_HOME:-$cache/python}-$(cksum <<<"${clients[*]}" | cut -d' ' -f1)
+clients=(kafka-python==3.0.13 aiokafka==0.15.0 'confluent-kafka[avro,json,protobuf]==2.16.2' httpie==3.2.4)
+home=${PYTHON_CLIENTS_HOME:-$cache/python}-$(cksum <<<"${clients[*]} $(python3 --version)" | cut -d' ' -f1)
 
 fetch() {
     python3 -m venv venv

@@ -6,11 +6,11 @@
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use dohle::base::executor::BoxFuture;
+use dohle::base::executor::{BoxFuture, Worker};
 use dohle::base::ids::{ClusterIdentity, DirectoryId, MetadataIndex, NodeId, Uuid};
 use dohle::base::limits::LEADER_TRANSFER_TIMEOUT;
 use dohle::base::network::{Connection, Listener};
@@ -84,6 +84,8 @@ impl Listener for CountingListener {
 struct Process {
     quorum: Quorum,
     counters: Arc<Counters>,
+    /// The worker that writes the Raft log.
+    worker: Arc<dyn Worker>,
     runtime: Option<Runtime>,
     _dir: TempDir,
 }
@@ -105,6 +107,13 @@ impl Process {
             self.counters.accepted.subscribe().wait_for(|accepted| *accepted >= 2).await.unwrap();
             self.counters.applied.subscribe().wait_for(|applied| *applied >= 1).await.unwrap();
         });
+    }
+
+    /// Blocks all writes to the Raft log, like a hung disk, until the returned value is dropped.
+    fn block_writes(&self) -> mpsc::Sender<()> {
+        let (guard, released) = mpsc::channel();
+        self.run(self.worker.submit(Box::new(move || while released.recv().is_ok() {})));
+        guard
     }
 
     /// Commits an entry, retrying while the new leader does not accept proposals yet.
@@ -136,12 +145,12 @@ async fn start(
     listener: Box<dyn Listener>,
     dir: &TempDir,
     counters: &Arc<Counters>,
+    worker: Arc<dyn Worker>,
     tuning: RaftTuning,
 ) -> Quorum {
     let world = dohle::host::world();
     let dir = dir.path().join("metadata");
     let store = world.stores.open(&dir).unwrap();
-    let worker = world.executor.worker("raft-log");
     let hard_state = HardState::open(&*world.disk, &dir).unwrap();
     let log = RaftLog::open(Arc::clone(&store), Arc::clone(&worker), hard_state).unwrap();
     let quorum = Quorum::start(
@@ -189,8 +198,9 @@ fn bootstrap_quorum(initiators: usize, tuning: RaftTuning) -> Vec<Process> {
     let start_one = |((runtime, listener), me): ((Runtime, _), &Member)| {
         let dir = TempDir::new().unwrap();
         let counters = Arc::default();
-        let quorum = runtime.block_on(start(me.clone(), listener, &dir, &counters, tuning));
-        Process { quorum, counters, runtime: Some(runtime), _dir: dir }
+        let worker = world.executor.worker("raft-log");
+        let quorum = runtime.block_on(start(me.clone(), listener, &dir, &counters, Arc::clone(&worker), tuning));
+        Process { quorum, counters, worker, runtime: Some(runtime), _dir: dir }
     };
     let mut processes: Vec<Process> = parts.into_iter().zip(&members).map(start_one).collect();
     let bootstraps = processes.iter().take(initiators).map(|process| process.quorum.initialize(members.clone()));
@@ -283,4 +293,18 @@ fn a_leader_that_cannot_reach_a_quorum_steps_down() {
     let mut processes = bootstrap_quorum(1, RaftTuning::default());
     processes.truncate(1);
     poll_until("the leader steps down", || processes[0].quorum.leader_term().leader, Option::is_none);
+}
+
+#[test]
+fn a_leader_whose_followers_cannot_write_steps_down() {
+    let processes = bootstrap_quorum(1, RaftTuning::default());
+    let _blocked: Vec<_> = processes[1..].iter().map(Process::block_writes).collect();
+
+    // The followers receive this entry, but never store it.
+    let leader = &processes[0];
+    let quorum = leader.quorum.clone();
+    let proposal = async move { quorum.propose(quorum.leader_term(), Bytes::from_static(b"facts")).await };
+    leader.run(async { drop(tokio::spawn(proposal)) });
+
+    poll_until("the leader steps down", || leader.is_leader(), |is_leader| !is_leader);
 }

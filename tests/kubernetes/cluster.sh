@@ -44,7 +44,7 @@ install_programs() {
     local program
     for program in curl gcc ip jq openssl python3 strip; do
         command -v $program >/dev/null && continue
-        echo "$program is missing: apt-get install build-essential curl iproute2 jq openssl python3-venv" >&2
+        echo "$program is missing: apt-get install build-essential curl iproute2 jq openssl python3" >&2
         exit 2
     done
     install_once "$programs" download_programs

@@ -238,7 +238,7 @@ impl ReplicatedState for NumberState {
         history.applied_by_node.remove(&self.slot);
         let number = |bytes: &[u8]| u64::from_be_bytes(bytes.try_into().expect("the slice is 8 bytes long"));
         let numbers = snapshot.get(8 + number(&snapshot[..8]) as usize..).unwrap_or_default();
-        for pair in numbers.chunks_exact(16) {
+        for pair in numbers.as_chunks::<16>().0 {
             history.on_applied(self.slot, MetadataIndex(number(&pair[..8])), number(&pair[8..]));
         }
         Ok(())

@@ -60,7 +60,7 @@ fn check_dependencies(tree: &Tree, report: &mut Report) {
             );
         }
         if value.starts_with("openraft") && !value.contains("\"=") {
-            let fix = "pin it with `=`, because its alpha releases change formats";
+            let fix = "pin it with `=`, because even patch releases change its behaviour";
             report.add("Cargo.toml", index + 1, "the openraft version is not pinned", fix);
         }
     }

@@ -255,7 +255,7 @@ async fn start_server(responses: &[(&str, &str)]) -> (String, Requests) {
     let requests = Arc::new(Mutex::new(Vec::new()));
     let received = Arc::clone(&requests);
     tokio::spawn(async move {
-        for index in 0_usize.. {
+        for index in 0..usize::MAX {
             let (mut socket, _) = listener.accept().await.unwrap();
             let mut lines = BufReader::new(&mut socket).lines();
             let mut request = String::new();

@@ -208,7 +208,8 @@ pub(crate) fn decode(bytes: &[u8]) -> Option<Vec<ProducerEntry>> {
     if body.len() != usize::try_from(count).ok()?.checked_mul(ENTRY_LEN)? {
         return None;
     }
-    Some(body.chunks_exact(ENTRY_LEN).map(decode_entry).collect())
+    let (entries, _) = body.as_chunks::<ENTRY_LEN>();
+    Some(entries.iter().map(|entry| decode_entry(entry)).collect())
 }
 
 fn decode_entry(mut bytes: &[u8]) -> ProducerEntry {

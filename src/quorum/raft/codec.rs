@@ -8,7 +8,7 @@ use std::io;
 use bytes::Bytes;
 use openraft::alias::{EntryOf, LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf, VoteOf};
 use openraft::impls::leader_id_adv::LeaderId;
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse};
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse};
 use openraft::{EntryPayload, LogId, Membership, Vote};
 
@@ -147,26 +147,23 @@ pub(crate) fn decode_append(request: proto::AppendRequest) -> io::Result<AppendE
     })
 }
 
-pub(crate) fn encode_append_reply(reply: &AppendEntriesResponse<Types>, max_level: FeatureLevel) -> proto::AppendReply {
+pub(crate) fn encode_append_reply(reply: &AppendResult<Types>, max_level: FeatureLevel) -> proto::AppendReply {
     use proto::append_reply::Result;
     let result = match reply {
-        AppendEntriesResponse::Success => Result::Success(proto::Blank {}),
-        AppendEntriesResponse::PartialSuccess(matching) => {
-            Result::Partial(proto::Partial { matching: matching.as_ref().map(encode_log_id) })
-        }
-        AppendEntriesResponse::Conflict => Result::Conflict(proto::Blank {}),
-        AppendEntriesResponse::HigherVote(vote) => Result::HigherVote(encode_vote(vote)),
+        Ok(matching) => Result::Success(proto::Progress { matching: matching.as_ref().map(encode_log_id) }),
+        // Without the hint, the leader finds the last common entry by binary search.
+        Err(AppendError::Conflict { log_id, hint: _ }) => Result::Conflict(encode_log_id(log_id)),
+        Err(AppendError::HigherVote(vote)) => Result::HigherVote(encode_vote(vote)),
     };
     proto::AppendReply { result: Some(result), max_feature_level: max_level.0 }
 }
 
-pub(crate) fn decode_append_reply(reply: proto::AppendReply) -> io::Result<AppendEntriesResponse<Types>> {
+pub(crate) fn decode_append_reply(reply: proto::AppendReply) -> io::Result<AppendResult<Types>> {
     use proto::append_reply::Result;
     Ok(match reply.result.ok_or_else(|| missing_field("result"))? {
-        Result::Success(_) => AppendEntriesResponse::Success,
-        Result::Partial(partial) => AppendEntriesResponse::PartialSuccess(partial.matching.map(decode_log_id)),
-        Result::Conflict(_) => AppendEntriesResponse::Conflict,
-        Result::HigherVote(vote) => AppendEntriesResponse::HigherVote(decode_vote(vote)),
+        Result::Success(progress) => Ok(progress.matching.map(decode_log_id)),
+        Result::Conflict(log_id) => Err(AppendError::Conflict { log_id: decode_log_id(log_id), hint: None }),
+        Result::HigherVote(vote) => Err(AppendError::HigherVote(decode_vote(vote))),
     })
 }
 
@@ -181,15 +178,16 @@ pub(crate) fn encode_vote_request(
         to: to.0,
         vote: Some(encode_vote(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(encode_log_id),
-        ignore_lease: request.leadership_transfer,
+        ignore_lease: request.leadership_transfer_from.is_some(),
     }
 }
 
+/// Decodes a request without its `ignore_lease` flag, which the receiver must combine with its own vote.
 pub(crate) fn decode_vote_request(request: proto::VoteRequest) -> io::Result<VoteRequest<Types>> {
     Ok(VoteRequest {
         vote: decode_vote(request.vote.ok_or_else(|| missing_field("vote"))?),
         last_log_id: request.last_log_id.map(decode_log_id),
-        leadership_transfer: request.ignore_lease,
+        leadership_transfer_from: None,
     })
 }
 
@@ -269,7 +267,7 @@ pub(crate) fn encode_transfer_reply(reply: &TransferLeaderResponse<Types>) -> pr
         Ok(()) => Result::Accepted(proto::Blank {}),
         Err(TransferLeaderError::VoteChanged { actual, .. }) => Result::VoteChanged(encode_vote(actual)),
         Err(TransferLeaderError::LogNotFlushed { actual, .. }) => {
-            Result::NotFlushed(proto::Partial { matching: actual.as_ref().map(encode_log_id) })
+            Result::NotFlushed(proto::Progress { matching: actual.as_ref().map(encode_log_id) })
         }
     };
     proto::TransferReply { result: Some(result) }
@@ -285,9 +283,9 @@ pub(crate) fn decode_transfer_reply(
         Result::VoteChanged(actual) => {
             Err(TransferLeaderError::VoteChanged { expected: *request.from_leader(), actual: decode_vote(actual) })
         }
-        Result::NotFlushed(partial) => Err(TransferLeaderError::LogNotFlushed {
+        Result::NotFlushed(progress) => Err(TransferLeaderError::LogNotFlushed {
             expected: request.last_log_id().copied(),
-            actual: partial.matching.map(decode_log_id),
+            actual: progress.matching.map(decode_log_id),
         }),
     })
 }

@@ -11,7 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::error::{ClientWriteError, InitializeError, RaftError};
 use openraft::impls::ProgressResponder;
 use openraft::impls::leader_id_adv::LeaderId;
-use openraft::raft::{AppendEntriesResponse, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
 use openraft::{Config, Instant as _, ReadPolicy, ServerState, SnapshotPolicy, Vote};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -388,10 +388,15 @@ impl Quorum {
         }
         let entries = request.entries.len() as u64;
         let reply = self.raft.append_entries(request).await.map_err(unavailable)?;
-        if matches!(reply, AppendEntriesResponse::Success) {
+        // openraft answers a heartbeat without waiting for the disk. The leader needs that wait, because it adapts its
+        // timeouts to the latency of heartbeats, and must not count a voter with a hung disk as responsive.
+        if reply.is_ok() && entries == 0 {
+            self.log.wait_for_writes().await;
+        }
+        if reply.is_ok() {
             self.connections.counters.update(|counts| counts.received_entries += entries);
         }
-        if !matches!(reply, AppendEntriesResponse::HigherVote(_)) {
+        if !matches!(reply, Err(AppendError::HigherVote(_))) {
             self.connections.timeouts.lock().on_leader_contact(term, Instant::now());
             let applied = self.raft.metrics().borrow_watched().last_applied.map_or(0, |last| last.index());
             self.freshness().on_leader_message(committed, applied, Instant::now());
@@ -402,12 +407,16 @@ impl Quorum {
     /// Handles a vote request from a candidate.
     pub(crate) async fn on_vote(&self, request: proto::VoteRequest) -> Result<proto::VoteReply, tonic::Status> {
         self.accept_request(&request.cluster_id, request.to, request.vote.as_ref(), &request.sender_address)?;
+        let ignores_lease = request.ignore_lease || !self.has_live_leader();
         let mut request = codec::decode_vote_request(request).map_err(invalid_request)?;
-        // If the leader looks dead, set the transfer flag to bypass openraft's leader lease, which is far too long.
-        request.leadership_transfer |= !self.has_live_leader();
         let (vote, last) = self.log.vote_and_last_id();
+
+        // openraft's leader lease is far too long. It bypasses the lease only for a transfer from the leader that this
+        // node follows, so the request must name this node's own vote.
+        request.leadership_transfer_from = vote.filter(|_| ignores_lease);
+
         // Restart the election timer before syncing the vote, so that this node does not compete with the candidate.
-        if request.leadership_transfer && request.last_log_id >= last && Some(request.vote) > vote {
+        if ignores_lease && request.last_log_id >= last && Some(request.vote) > vote {
             self.connections.timeouts.lock().on_election(Instant::now());
         }
         Ok(codec::encode_vote_reply(&self.raft.vote(request).await.map_err(unavailable)?))
@@ -497,7 +506,7 @@ impl Quorum {
         let (vote, last_log_id) = self.log.vote_and_last_id();
         let leader_id = LeaderId { term: vote.map_or(0, |vote| vote.leader_id.term) + 1, node_id: self.me };
         let vote = Vote { leader_id, committed: false };
-        let request = VoteRequest::<Types> { vote, last_log_id, leadership_transfer: false };
+        let request = VoteRequest::<Types> { vote, last_log_id, leadership_transfer_from: None };
         self.connections.pre_vote(voter.id, &voter.peer, &request).await.ok()
     }
 
@@ -540,6 +549,7 @@ fn raft_config(tuning: RaftTuning) -> Result<Config, openraft::ConfigError> {
         election_timeout_min: deadline_ms + 1,
         election_timeout_max: 2 * deadline_ms,
         enable_heartbeat: false,
+        enable_elect: false,
         enable_pre_vote: Some(true),
         // A restarted leader must win a new election, because its state may be out of date. `RaftLog::save_vote`
         // relies on this too.
@@ -550,7 +560,7 @@ fn raft_config(tuning: RaftTuning) -> Result<Config, openraft::ConfigError> {
         max_in_snapshot_log_to_keep: tuning.kept_entries,
         purge_batch_size: PURGE_BATCH_ENTRIES.min(tuning.snapshot_after_entries),
         // Retry unreachable peers sooner than openraft's default of 200 ms steps, so that they rejoin quickly.
-        backoff: "20ms 50ms 100ms 200ms 500ms".to_owned(),
+        backoff: Some("20ms 50ms 100ms 200ms 500ms".to_owned()),
         ..Config::default()
     }
     .validate()

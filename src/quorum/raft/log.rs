@@ -21,7 +21,7 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::{LogState, OptionalSend, RaftLogReader};
 use prost::Message;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use super::codec;
@@ -57,6 +57,8 @@ pub struct RaftLog {
     inner: Arc<Mutex<LogInner>>,
     /// The file with a second copy of the vote and last log id. Only jobs that run on `worker` access it.
     hard_state: Arc<Mutex<HardState>>,
+    /// The number of writes that have ended, whether or not they succeeded.
+    ended_writes: watch::Sender<u64>,
 }
 
 /// The in-memory state of the log, including changes that have not been written to the store.
@@ -76,6 +78,8 @@ struct LogInner {
     truncation: Option<Option<LogIdOf<Types>>>,
     /// Whether a job that will write the pending batch has been scheduled.
     flush_scheduled: bool,
+    /// The number of writes that have started. The scheduled one is not included.
+    started_writes: u64,
     failure: Option<String>,
     /// How long the last write took, including its syncs.
     sync_latency: Duration,
@@ -106,7 +110,9 @@ impl RaftLog {
             ..LogInner::default()
         };
         hard_state.check(inner.acked_state())?;
-        Ok(Self { store, worker, inner: Arc::new(Mutex::new(inner)), hard_state: Arc::new(Mutex::new(hard_state)) })
+        let inner = Arc::new(Mutex::new(inner));
+        let hard_state = Arc::new(Mutex::new(hard_state));
+        Ok(Self { store, worker, inner, hard_state, ended_writes: watch::Sender::default() })
     }
 
     /// Returns the index after the last log entry, which is where the next entry will be appended.
@@ -134,6 +140,16 @@ impl RaftLog {
     /// Returns how long the current write has taken so far, if there is one.
     pub(crate) fn pending_write(&self) -> Option<Duration> {
         self.lock().writing_since.map(|since| since.elapsed())
+    }
+
+    /// Waits until the writes that are running or scheduled now have ended. Causes no write of its own.
+    pub(crate) async fn wait_for_writes(&self) {
+        let last_write = {
+            let inner = self.lock();
+            inner.started_writes + u64::from(inner.flush_scheduled)
+        };
+        // This cannot fail, because `self` holds the sender.
+        let _ = self.ended_writes.subscribe().wait_for(|ended| *ended >= last_write).await;
     }
 
     fn lock(&self) -> MutexGuard<'_, LogInner> {
@@ -174,6 +190,7 @@ impl RaftLog {
         let (batch, waiters, acked, truncation, written_end) = {
             let mut inner = self.lock();
             inner.flush_scheduled = false;
+            inner.started_writes += 1;
             let batch = std::mem::take(&mut inner.pending);
             let waiters = std::mem::take(&mut inner.waiters);
             (batch, waiters, inner.acked_state(), inner.truncation.take(), inner.tail.end)
@@ -197,6 +214,7 @@ impl RaftLog {
                 SyncWaiter::Caller(synced) => drop(synced.send(outcome)),
             }
         }
+        self.ended_writes.send_modify(|ended| *ended += 1);
     }
 
     /// Writes and syncs `batch`, then updates `hard_state`. If `batch` truncates the log, rewinds `hard_state` first.

@@ -82,7 +82,8 @@ impl Timers {
         // deposes this leader, but cannot disrupt a successor, whose term is higher.
         let vote = Vote { leader_id: LeaderId { term, node_id: RaftId(quorum.me.0 + 1) }, committed: false };
         let last_log_id = quorum.log.vote_and_last_id().1;
-        let _ = quorum.raft.vote(VoteRequest { vote, last_log_id, leadership_transfer: true }).await;
+        let leadership_transfer_from = Some(Vote::new_committed(term, quorum.me));
+        let _ = quorum.raft.vote(VoteRequest { vote, last_log_id, leadership_transfer_from }).await;
     }
 
     /// Waits for the election timeout, then requests pre-votes, and starts an election once a majority grants them.

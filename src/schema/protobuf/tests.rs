@@ -2,7 +2,7 @@
 
 use prost_reflect::{DynamicMessage, ReflectMessage, Value};
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 use super::*;
 

@@ -62,7 +62,7 @@ async fn keep_changing(site: &Site, rng: &SharedRng) {
         let effect = if number.is_multiple_of(3) { Effect::Deny } else { Effect::Allow };
         acl_of(&format!("user-{number}"), effect)
     };
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         create(site, &numbered(number + 3)).await;
         delete(site, &numbered(number)).await;
         sleep(Duration::from_millis(rng.between(300, 2_500))).await;

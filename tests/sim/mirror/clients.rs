@@ -88,7 +88,7 @@ impl<'a> Clients<'a> {
     /// Writes unique values to the first `partition_count` partitions of a topic, with an idempotent producer.
     pub async fn write(self, topic: &'static str, partition_count: i32) {
         let producer = Producer::new(&self.site.client(), OPTIONS);
-        for number in 0_u64.. {
+        for number in 0..u64::MAX {
             sleep(Duration::from_millis(self.rng.between(10, 200))).await;
             let index = PartitionIndex(self.rng.below(partition_count as u64) as i32);
             // Each cluster has its own keys, so that no later record replaces a copied one.

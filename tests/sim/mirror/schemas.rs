@@ -38,7 +38,7 @@ pub async fn register_at_source(mirroring: &Mirroring, rng: SharedRng) {
     let source = &mirroring.source;
     // The first registration creates `_schemas`, so this lets the mirror get a request while it has no copy.
     poll_until(|| mirroring.schemas.borrow().has_rejection).await;
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         let node = *rng.pick(source.hosts);
         match register(mirroring, source, node, number).await {
             Some(Ok(id)) => {
@@ -56,7 +56,7 @@ pub async fn probe_mirror(mirroring: &Mirroring, rng: SharedRng) {
     let site = &mirroring.mirror;
     poll_until(|| site.image().mirrors().named(NAME).is_some()).await;
     // The final check uses the number 0.
-    for number in 1_u64.. {
+    for number in 1..u64::MAX {
         let node = *rng.pick(site.hosts);
         match register(mirroring, site, node, number).await {
             Some(Ok(_)) if is_promoted(mirroring) => {}
