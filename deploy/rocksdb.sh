@@ -131,7 +131,7 @@ build_rocksdb() {
     crate=$(source_dir librocksdb-sys) lz4=$(source_dir lz4-sys)
     target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
     # The library must match the C++ runtime, so each version of the compiler builds its own.
-    inputs="$flags $rocksdb_unused $("$(rocksdb_compiler)" -dumpversion)"
+    inputs="$flags $rocksdb_unused $("$(rocksdb_compiler)" -dumpversion)" || return 0
     root=$target/rocksdb/$(basename "$crate")-$(cksum <<<"$inputs" | cut -d' ' -f1)
     [ -z "${cross_architecture:-}" ] || for_checkout=false
     # Cargo compiles the dependencies on all processors, and then Dohle mostly on one. A lower priority moves RocksDB's

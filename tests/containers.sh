@@ -76,10 +76,11 @@ fail() {
 }
 
 # Builds a base image from this machine's shell and shared libraries, and a stand-in for the trusted certificates.
+# The loader's cache is included, because a compiler may have installed libraries outside the default directories.
 build_base_images() {
     local program programs=(/bin/sh /bin/bash /bin/sleep)
     {
-        printf '%s\n' tmp "${programs[@]}"
+        printf '%s\n' tmp /etc/ld.so.cache "${programs[@]}"
         for program in "$workdir/dohle" "${programs[@]}"; do ldd "$program" | grep -o '/[^ ]*'; done
     } | sort -u | tar -C / -ch --no-recursion --absolute-names --transform 's,^/,,' -T - |
         docker import - base >/dev/null

@@ -65,7 +65,7 @@ pub(super) async fn find_own_backlog(node: &NodeHandle) -> Option<Backlog> {
     let id = joined.services.node;
     let controller = joined.services.controller.get().ok();
 
-    // While the voters change, the quorum needs a majority of the old set too, in which a lost disk cannot vote.
+    // During a joint change, the quorum needs a majority of the old set too, in which a lost disk cannot vote.
     if let Some(controller) = controller {
         let sets = controller.voter_sets().map(|voters| voters.sets).unwrap_or_default();
         if sets.iter().flatten().any(|voter| voter.node() == id && *voter != controller.id()) {

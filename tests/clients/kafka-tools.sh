@@ -9,7 +9,8 @@ source "$(dirname "$0")/cache.sh"
 version=${KAFKA_TOOLS_VERSION:-4.4.0}
 # The Maven artifacts: Kafka's tools, the server (whose file formats the tools read), a logger that writes to standard
 # error, Connect with the file and MirrorMaker connectors, Streams, and Testcontainers.
-jars=("org.apache.kafka:kafka-tools:$version" "org.apache.kafka:kafka_2.13:$version" org.slf4j:slf4j-simple:2.0.20
+jars=("org.apache.kafka:kafka-tools:$version" "org.apache.kafka:kafka_2.13:$version"
+    org.slf4j:slf4j-api:2.0.20 org.slf4j:slf4j-simple:2.0.20
     "org.apache.kafka:connect-runtime:$version" "org.apache.kafka:connect-file:$version"
     "org.apache.kafka:connect-mirror:$version" "org.apache.kafka:kafka-streams:$version"
     org.testcontainers:testcontainers-kafka:2.0.5)
@@ -52,7 +53,7 @@ main_class() {
         kafka-acls) echo $tools.AclCommand ;;
         kafka-broker-api-versions) echo $tools.BrokerApiVersionsCommand ;;
         kafka-cluster) echo $tools.ClusterTool ;;
-        kafka-configs) echo kafka.admin.ConfigCommand ;;
+        kafka-configs) echo $tools.ConfigCommand ;;
         kafka-console-consumer) echo $tools.consumer.ConsoleConsumer ;;
         kafka-console-producer) echo $tools.ConsoleProducer ;;
         kafka-console-share-consumer) echo $tools.consumer.ConsoleShareConsumer ;;

@@ -120,7 +120,7 @@ impl Process {
     fn propose(&self) {
         self.run(async {
             loop {
-                match self.quorum.propose(self.quorum.leader_term(), Bytes::from_static(b"facts")).await {
+                match self.quorum.propose(self.quorum.leader_term(), Bytes::from_static(b"records")).await {
                     Ok(_) => return,
                     Err(ProposeError::NotLeader { .. }) => tokio::task::yield_now().await,
                     Err(error) => panic!("{error}"),
@@ -303,7 +303,7 @@ fn a_leader_whose_followers_cannot_write_steps_down() {
     // The followers receive this entry, but never store it.
     let leader = &processes[0];
     let quorum = leader.quorum.clone();
-    let proposal = async move { quorum.propose(quorum.leader_term(), Bytes::from_static(b"facts")).await };
+    let proposal = async move { quorum.propose(quorum.leader_term(), Bytes::from_static(b"records")).await };
     leader.run(async { drop(tokio::spawn(proposal)) });
 
     poll_until("the leader steps down", || leader.is_leader(), |is_leader| !is_leader);

@@ -25,7 +25,8 @@ with tarfile.open(fileobj=buffer, mode="w", dereference=True) as files:
     # A node cannot set up its S3 client without this file, even for an endpoint that uses http://.
     files.add(AUTHORITIES, AUTHORITIES.lstrip("/"))
     libraries = subprocess.run(["ldd", program], capture_output=True, text=True).stdout  # empty for a static program
-    for library in set(re.findall(r"/\S+", libraries)):
+    # The loader needs its cache to find libraries that a compiler has installed outside the default directories.
+    for library in {"/etc/ld.so.cache", *re.findall(r"/\S+", libraries)}:
         files.add(library, library.lstrip("/"))
 layer = buffer.getvalue()
 

@@ -49,7 +49,8 @@ pub(crate) struct MemberProgress {
 pub struct VoterSets {
     /// The term, leader and index of the log entry that set this membership.
     pub entry: (u64, RaftId, MetadataIndex),
-    /// The voter sets. A quorum needs a majority of each set. There are two sets during a membership change.
+    /// The voter sets. A quorum needs a majority of each set. There are two sets during a joint change, which Raft
+    /// uses unless every old majority overlaps every new one.
     pub sets: Vec<BTreeSet<RaftId>>,
 }
 
@@ -104,7 +105,7 @@ impl Quorum {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let membership = metrics.membership_config.membership();
-        // During a membership change there are two voter sets, and the last one is the target.
+        // During a joint change there are two voter sets, and the last one is the target.
         let is_voter = |id: &RaftId| membership.get_joint_config().last().is_some_and(|voters| voters.contains(id));
         let progress_of = |(id, member): (&RaftId, &Member)| {
             if *id == self.me {
@@ -168,7 +169,7 @@ impl Quorum {
         known.iter().find_map(|it| it.membership().get_joint_config().first()).cloned().unwrap_or_default()
     }
 
-    /// Returns whether a voter change is in progress.
+    /// Returns whether a joint change is in progress. Any other change is a single entry, so it needs no resuming.
     pub(crate) fn is_changing(&self) -> bool {
         self.voter_sets().is_some_and(|voters| voters.sets.len() > 1)
     }

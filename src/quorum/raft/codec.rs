@@ -150,19 +150,28 @@ pub(crate) fn decode_append(request: proto::AppendRequest) -> io::Result<AppendE
 pub(crate) fn encode_append_reply(reply: &AppendResult<Types>, max_level: FeatureLevel) -> proto::AppendReply {
     use proto::append_reply::Result;
     let result = match reply {
-        Ok(matching) => Result::Success(proto::Progress { matching: matching.as_ref().map(encode_log_id) }),
+        Ok(_) => Result::Success(proto::Blank {}),
         // Without the hint, the leader finds the last common entry by binary search.
-        Err(AppendError::Conflict { log_id, hint: _ }) => Result::Conflict(encode_log_id(log_id)),
+        Err(AppendError::Conflict { log_id: _, hint: _ }) => Result::Conflict(proto::Blank {}),
         Err(AppendError::HigherVote(vote)) => Result::HigherVote(encode_vote(vote)),
     };
     proto::AppendReply { result: Some(result), max_feature_level: max_level.0 }
 }
 
-pub(crate) fn decode_append_reply(reply: proto::AppendReply) -> io::Result<AppendResult<Types>> {
+/// Decodes the reply to a request whose entries follow `previous` and end at `last`. The reply does not repeat them.
+pub(crate) fn decode_append_reply(
+    reply: proto::AppendReply,
+    previous: Option<LogIdOf<Types>>,
+    last: Option<LogIdOf<Types>>,
+) -> io::Result<AppendResult<Types>> {
     use proto::append_reply::Result;
     Ok(match reply.result.ok_or_else(|| missing_field("result"))? {
-        Result::Success(progress) => Ok(progress.matching.map(decode_log_id)),
-        Result::Conflict(log_id) => Err(AppendError::Conflict { log_id: decode_log_id(log_id), hint: None }),
+        Result::Success(_) => Ok(last),
+        Result::Partial(partial) => Ok(partial.matching.map(decode_log_id)),
+        Result::Conflict(_) => {
+            let log_id = previous.ok_or_else(|| missing_field("previous entry to conflict with"))?;
+            Err(AppendError::Conflict { log_id, hint: None })
+        }
         Result::HigherVote(vote) => Err(AppendError::HigherVote(decode_vote(vote))),
     })
 }
@@ -267,7 +276,7 @@ pub(crate) fn encode_transfer_reply(reply: &TransferLeaderResponse<Types>) -> pr
         Ok(()) => Result::Accepted(proto::Blank {}),
         Err(TransferLeaderError::VoteChanged { actual, .. }) => Result::VoteChanged(encode_vote(actual)),
         Err(TransferLeaderError::LogNotFlushed { actual, .. }) => {
-            Result::NotFlushed(proto::Progress { matching: actual.as_ref().map(encode_log_id) })
+            Result::NotFlushed(proto::Partial { matching: actual.as_ref().map(encode_log_id) })
         }
     };
     proto::TransferReply { result: Some(result) }
@@ -283,9 +292,9 @@ pub(crate) fn decode_transfer_reply(
         Result::VoteChanged(actual) => {
             Err(TransferLeaderError::VoteChanged { expected: *request.from_leader(), actual: decode_vote(actual) })
         }
-        Result::NotFlushed(progress) => Err(TransferLeaderError::LogNotFlushed {
+        Result::NotFlushed(partial) => Err(TransferLeaderError::LogNotFlushed {
             expected: request.last_log_id().copied(),
-            actual: progress.matching.map(decode_log_id),
+            actual: partial.matching.map(decode_log_id),
         }),
     })
 }

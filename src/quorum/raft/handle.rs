@@ -388,8 +388,8 @@ impl Quorum {
         }
         let entries = request.entries.len() as u64;
         let reply = self.raft.append_entries(request).await.map_err(unavailable)?;
-        // openraft answers a heartbeat without waiting for the disk. The leader needs that wait, because it adapts its
-        // timeouts to the latency of heartbeats, and must not count a voter with a hung disk as responsive.
+        // openraft replies to a heartbeat without waiting for the disk. The leader needs that wait, because it adapts
+        // its timeouts to the latency of heartbeats, and must not count a voter with a hung disk as responsive.
         if reply.is_ok() && entries == 0 {
             self.log.wait_for_writes().await;
         }

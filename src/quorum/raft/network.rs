@@ -223,6 +223,8 @@ impl RaftNetworkV2<Types> for MemberClient {
         _: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
         let is_heartbeat = request.entries.is_empty();
+        let previous = request.prev_log_id;
+        let last = request.last_log_id();
         let request = codec::encode_append(self.to, request, &self.connections.sender);
         let bytes = request.encoded_len();
         let peer = if bytes < MIN_RAFT_BULK_BYTES { self.peer() } else { self.bulk() };
@@ -236,7 +238,7 @@ impl RaftNetworkV2<Types> for MemberClient {
         }
         let level = FeatureLevel(reply.max_feature_level);
         self.connections.levels.send_if_modified(|levels| levels.insert(self.to, level) != Some(level));
-        or_unreachable(codec::decode_append_reply(reply))
+        or_unreachable(codec::decode_append_reply(reply, previous, last))
     }
 
     async fn vote(

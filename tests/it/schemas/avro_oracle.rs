@@ -15,7 +15,8 @@ const PRIMITIVES: [&str; 8] = ["null", "boolean", "int", "long", "float", "doubl
 
 /// Returns a schema. The sides of one seed have the same structure, except for a few mutations.
 fn generate(seed: u64, side: u64) -> String {
-    let mut generator = Generator { mutations: Rng::new(seed + (side << 32)), names: Vec::new() };
+    let mut generator =
+        Generator { mutations: Rng::new(seed + (side << 32)), names: Vec::new(), enclosing: Vec::new() };
     generator.generate_type(Rng::new(seed).next_u64(), "", 0).1.to_string()
 }
 
@@ -23,6 +24,8 @@ struct Generator {
     mutations: Rng,
     /// The full names of the types so far, which later types can refer to.
     names: Vec<String>,
+    /// The full names of the records whose fields are being generated.
+    enclosing: Vec<String>,
 }
 
 impl Generator {
@@ -66,7 +69,10 @@ impl Generator {
             6 => self.generate_named_type("fixed", shared, namespace, depth),
             7 | 8 if !self.names.is_empty() => {
                 let name = &self.names[shared.below(self.names.len())];
-                return (name.clone(), json!(name));
+                // From inside a namespace, Java Avro 1.12.2 cannot refer to an enclosing record that has none.
+                let is_hidden = !namespace.is_empty() && !name.contains('.') && self.enclosing.contains(name);
+                let name = if is_hidden { "null" } else { name };
+                return (name.to_owned(), json!(name));
             }
             _ => {
                 let name = PRIMITIVES[self.choose(shared, PRIMITIVES.len())];
@@ -102,8 +108,10 @@ impl Generator {
             }
             _ => {
                 let count = 1 + self.choose(shared, 4);
+                self.enclosing.push(full_name.clone());
                 schema["fields"] =
                     (0..count).map(|index| self.generate_field(index, shared, namespace, depth)).collect();
+                self.enclosing.pop();
             }
         }
         (full_name, schema)
@@ -137,6 +145,14 @@ impl Generator {
             _ => {}
         }
     }
+}
+
+#[test]
+fn a_type_in_a_namespace_can_refer_to_an_enclosing_record_without_one() {
+    let inner = json!({"type": "record", "name": "a.Inner", "fields": [{"name": "g", "type": ["null", "Outer"]}]});
+    let outer = json!({"type": "record", "name": "Outer", "fields": [{"name": "f", "type": inner}]});
+    let schema = Schema::parse(SchemaType::Avro, &outer.to_string(), &[], &mut Budget::default()).unwrap();
+    assert!(schema.print(false).contains(r#"["null","Outer"]"#), "{}", schema.print(false));
 }
 
 mod java {
