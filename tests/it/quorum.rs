@@ -110,8 +110,8 @@ impl Process {
     }
 
     /// Blocks all writes to the Raft log, like a hung disk, until the returned value is dropped.
-    fn block_writes(&self) -> mpsc::Sender<()> {
-        let (guard, released) = mpsc::channel();
+    fn block_writes(&self) -> mpsc::SyncSender<()> {
+        let (guard, released) = mpsc::sync_channel(0);
         self.run(self.worker.submit(Box::new(move || while released.recv().is_ok() {})));
         guard
     }

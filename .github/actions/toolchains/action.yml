@@ -1,3 +1,4 @@
+# Installs the toolchains that the tests with other clients need, because those of the runner are too old.
 name: Install the toolchains of the test clients
 description: Installs the versions that deploy/packages.sh requires.
 
