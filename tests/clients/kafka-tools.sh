@@ -17,6 +17,8 @@ jars=("org.apache.kafka:kafka-tools:$version" "org.apache.kafka:kafka_2.13:$vers
 home=${KAFKA_TOOLS_HOME:-$cache/kafka}-$version-$(cksum <<<"${jars[*]}" | cut -d' ' -f1)
 # Most of these programs run for only seconds, so they need no optimising compiler or concurrent garbage collector.
 quick_jvm=(-XX:+UseSerialGC -XX:TieredStopAtLevel=1)
+# Without these, Java prints warnings when Kafka loads the native code of a compression library, or unmaps an index.
+permissions=(--enable-native-access=ALL-UNNAMED --sun-misc-unsafe-memory-access=allow)
 
 project() {
     echo '<project><modelVersion>4.0.0</modelVersion><groupId>dohle</groupId><artifactId>kafka-tools</artifactId>'
@@ -42,8 +44,8 @@ archive_classes() {
     printf '%s\n' request.timeout.ms=500 default.api.timeout.ms=500 >settings
     java -XX:DumpLoadedClassList=classes -cp "$home/*" "$(main_class kafka-topics)" --list \
         --bootstrap-server 127.0.0.1:1 --command-config settings &>/dev/null
-    java -Xshare:dump -XX:SharedClassListFile=classes -XX:SharedArchiveFile=new.jsa -cp "$home/*" &>/dev/null &&
-        mv new.jsa classes.jsa
+    java "${permissions[@]}" -Xshare:dump -XX:SharedClassListFile=classes -XX:SharedArchiveFile=new.jsa \
+        -cp "$home/*" &>/dev/null && mv new.jsa classes.jsa
 }
 
 main_class() {
@@ -87,6 +89,6 @@ install_once "$home" fetch
 class=$(main_class "$1")
 shift
 read -ra options <<<"${KAFKA_TOOLS_JVM:--Xmx512m ${quick_jvm[*]}}"
-options+=(-Dorg.slf4j.simpleLogger.defaultLogLevel="${KAFKA_TOOLS_LOG:-warn}")
+options+=("${permissions[@]}" -Dorg.slf4j.simpleLogger.defaultLogLevel="${KAFKA_TOOLS_LOG:-warn}")
 [ ! -e "$home/classes.jsa" ] || options+=(-XX:SharedArchiveFile="$home/classes.jsa" -Xlog:disable)
 exec java "${options[@]}" -cp "$home/*" "$class" "$@"

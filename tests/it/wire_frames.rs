@@ -120,6 +120,8 @@ fn recorded() -> Vec<RecordedFrame> {
         let api = ApiKey::from_number(key.parse().unwrap()).unwrap_or_else(|| panic!("{name}: no schema"));
         let version = version.strip_prefix('v').unwrap().parse().unwrap();
         let (bytes, is_request) = (std::fs::read(&path).unwrap().into(), direction == "request");
+        // The recorded release of Kafka does not support this version, so it has responded in version 0.
+        let version = if api == ApiKey::ApiVersions && version == 5 && !is_request { 0 } else { version };
         frames.push(RecordedFrame { name, api, version, is_request, bytes });
     }
     frames.sort_by(|one, other| one.name.cmp(&other.name));
@@ -142,10 +144,6 @@ fn recorded_frames_decode_completely_and_encode_to_the_same_bytes() {
     let mut differ = BTreeSet::new();
     let mut same = 0;
     for RecordedFrame { name, api, version, is_request, bytes } in recorded() {
-        // The recorded release of Kafka does not support this version, so it has responded in version 0.
-        if api == ApiKey::ApiVersions && version == 5 && !is_request {
-            continue; // covered by the ApiVersions test below
-        }
         let codec = codec(api);
         let encoded = if is_request {
             (codec.request)(bytes.clone())
@@ -224,12 +222,8 @@ fn random_messages_of_every_version_encode_to_the_same_bytes() {
     });
 }
 
-/// Returns whether the `kafka-protocol` crate, which implements Kafka 4.1, supports this version.
+/// Returns whether the `kafka-protocol` crate, which implements Kafka 4.4, supports this version.
 fn oracle_supports(api: ApiKey, version: i16) -> bool {
-    // The crate lists version 10 of these requests as valid, but fails to decode it.
-    if matches!(api, ApiKey::OffsetCommit | ApiKey::OffsetFetch) && version == 10 {
-        return false;
-    }
     let Ok(theirs) = kafka_protocol::messages::ApiKey::try_from(api.number()) else { return false };
     let versions = theirs.valid_versions();
     (versions.min..=versions.max).contains(&version)
