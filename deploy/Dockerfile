@@ -3,8 +3,8 @@
 #   docker build -f deploy/Dockerfile -t dohle .                        builds an optimised binary from source
 #   docker build -f deploy/Dockerfile -t dohle --target finished .      uses the prebuilt target/release/dohle
 #
-# The base image needs the C library, libgcc, and bash for Testcontainers. A prebuilt binary needs a base
-# image whose libc is at least as new as the one it was built with.
+# The base image needs the C library, libgcc, and bash for Testcontainers. A prebuilt binary needs a base image whose
+# libc is at least as new as the one it was built with.
 #
 # Only the stage that compiles runs a command, so one machine can build a release for every architecture.
 ARG BASE=debian:12-slim

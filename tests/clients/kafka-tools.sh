@@ -6,7 +6,7 @@
 set -euo pipefail
 source "$(dirname "$0")/cache.sh"
 
-version=${KAFKA_TOOLS_VERSION:-4.4.0}
+version=4.4.0
 # The Maven artifacts: Kafka's tools, the server (whose file formats the tools read), a logger that writes to standard
 # error, Connect with the file and MirrorMaker connectors, Streams, and Testcontainers.
 jars=("org.apache.kafka:kafka-tools:$version" "org.apache.kafka:kafka_2.13:$version"

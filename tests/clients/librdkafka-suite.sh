@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs librdkafka's test suite against a three-node cluster, and compares the results with librdkafka-suite.md.
 #
-#   librdkafka-suite.sh              Run every test that the table expects to pass or fail. Takes about 50 minutes.
+#   librdkafka-suite.sh              Run every test that the table expects to pass or fail. Takes about 80 minutes.
 #   librdkafka-suite.sh 0011 0081    Run only these tests, and print the output of any with an unexpected result.
 #   librdkafka-suite.sh fetch        Only build the suite.
 #
@@ -35,8 +35,9 @@ fetch() {
     zstd_library=$(dirname "$(find "$target/debug/build" -path '*/zstd-sys/*/out/libzstd.a' -print -quit)")
     build_dir=$(mktemp -d "$home.XXXXXX")
     cp -R "$(dirname "$crate")/librdkafka/." "$build_dir"
+    # Debian's RapidJSON has an error in a template that is never used, which GCC 15 and later reject by default.
     (cd "$build_dir" && ./configure --disable-gssapi --disable-curl --enable-zstd --disable-lz4-ext \
-        --CPPFLAGS="-I$zstd_header" --LDFLAGS="-L$zstd_library" &&
+        --CPPFLAGS="-I$zstd_header" --CXXFLAGS=-Wno-template-body --LDFLAGS="-L$zstd_library" &&
         grep -q WITH_ZSTD config.h && grep -q WITH_RAPIDJSON config.h &&
         make -j"$(nproc)" libs && make -C tests -j"$(nproc)" test-runner) >"$build_dir/log" 2>&1 ||
         { tail -30 "$build_dir/log" >&2 && rm -rf "$build_dir" && exit 1; }
@@ -76,6 +77,8 @@ org.apache.kafka.common.security.scram.ScramLoginModule required;")
 start() {
     local cluster=$1 program=${DOHLE_TEST_SERVER:-$target/debug/dohle} ports=() peers=() bootstrap seeds node
     local protocol=PLAINTEXT settings=(num.partitions=4 default.replication.factor=3) properties=() plaintext listen
+    # The suite's own launcher sets this too, so that tests can let the locks of share groups expire.
+    settings+=(group.share.min.record.lock.duration.ms=1000)
     configure "$cluster"
     for node in 0 1 2; do ports+=("$(free_port)") peers+=("127.0.0.1:$(free_port)"); done
     bootstrap=$(printf ',127.0.0.1:%s' "${ports[@]}") seeds=$(IFS=, && echo "${peers[*]}")
