@@ -156,6 +156,8 @@ pub enum Mutant {
     AbsentMarkerDropped,
     /// Planted bug: compaction removes a tombstone that a replica which is out of sync has not copied yet.
     TombstoneNotAwaited,
+    /// Planted bug: a replica keeps the delete horizon of its leader, and so removes a value and its tombstone at once.
+    CopiedHorizonKept,
     /// Planted bug: a leader accepts a marker from a coordinator that its metadata shows to be replaced.
     ReplacedCoordinatorAccepted,
     /// Planted bug: a coordinator that is cut off holds its responses back for as long as one with a slow disk.
@@ -187,7 +189,7 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    pub const ALL: [Self; 87] = [
+    pub const ALL: [Self; 88] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -261,6 +263,7 @@ impl Mutant {
         Self::RemountUnnoticed,
         Self::AbsentMarkerDropped,
         Self::TombstoneNotAwaited,
+        Self::CopiedHorizonKept,
         Self::ReplacedCoordinatorAccepted,
         Self::IsolatedCoordinatorWaits,
         Self::OutdatedOffsetsReturned,

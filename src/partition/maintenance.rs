@@ -339,7 +339,6 @@ impl Partition {
             config: rules,
             producers,
             is_fully_replicated,
-            has_copied_horizons: state.may_have_copies(),
         };
         Ok(Some(state.log.begin_compaction(dirty, input)?))
     }

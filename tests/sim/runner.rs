@@ -610,6 +610,7 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::StaleLeaderOutOfRange
         | Mutant::RolledBackMoveDeleted
         | Mutant::TombstoneNotAwaited
+        | Mutant::CopiedHorizonKept
         | Mutant::RemovedLogGoesOn
         | Mutant::ReplacedCoordinatorAccepted
         | Mutant::OutdatedOffsetsReturned

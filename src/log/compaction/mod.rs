@@ -26,7 +26,7 @@
 //!
 //! The last batch of a cleaned segment is also retained, so that the file itself shows its end offset. Unlike in Kafka,
 //! so is the last batch of each leader epoch, and tombstones and transaction markers are retained while any replica is
-//! out of sync.
+//! out of sync. Also, each log sets its own delete horizons, and replaces those that it has copied.
 //!
 //! Compaction never touches uncommitted or unflushed records, or the active segment. It holds the log's mutex only for
 //! renames, and readers notice nothing except the removed records. It uses no memory maps and at most one thread per
@@ -107,9 +107,6 @@ pub(crate) struct CleanerInput {
     /// be kept. A replica that missed a tombstone would keep the deleted value, and one that missed a marker would
     /// apply the producer's next marker to the wrong transaction.
     pub is_fully_replicated: bool,
-    /// Whether batches may have the delete horizons of another cluster. Those run from the time when that cluster
-    /// removed the earlier records, which consumers can still read here.
-    pub has_copied_horizons: bool,
 }
 
 impl Log {

@@ -238,15 +238,15 @@ impl Rewrite {
         // Without its marker, a transaction's remaining batches would look open, or take the outcome of the producer's
         // next transaction.
         let has_records = self.open_txns.remove(&marker.header().producer_id);
-        let may_be_copied = input.has_copied_horizons && marker.header().delete_horizon().is_some();
-        if marker.header().count == 0 || (has_records && !may_be_copied) {
+        let has_horizon = marker.header().delete_horizon().is_some();
+        if marker.header().count == 0 || (has_records && !has_horizon) {
             return Ok((marker.header().count > 0).then(|| marker.clone()));
         }
 
         // A consumer may have read the transaction's records before they were removed, and still needs the outcome. So
         // the first pass that finds the marker alone only sets its delete horizon. A copied one is set again in
         // every pass that still finds records.
-        match self.own_horizon(marker.header(), input).filter(|_| !has_records) {
+        match self.own_horizon(marker.header()).filter(|_| !has_records) {
             Some(horizon) if has_expired(horizon, input) => Ok(None),
             Some(_) => Ok(Some(marker.clone())),
             None => DecodedBatch::new(marker, MAX_STORED_EXPANDED_BYTES)?
@@ -256,9 +256,12 @@ impl Rewrite {
     }
 
     /// Returns a batch's delete horizon, unless it may be copied. This log sets one when it first cleans a batch.
-    fn own_horizon(&self, header: &BatchHeader, input: &CleanerInput) -> Option<WallMillis> {
+    ///
+    /// A horizon from a leader or from another cluster runs from the time when that log removed the earlier records.
+    /// This log may still have them, and a consumer that has just read one must also get the batch that cancels it.
+    fn own_horizon(&self, header: &BatchHeader) -> Option<WallMillis> {
         let is_clean = header.next_offset() <= self.keys.start();
-        header.delete_horizon().filter(|_| is_clean || !input.has_copied_horizons)
+        header.delete_horizon().filter(|_| is_clean || Mutant::CopiedHorizonKept.is_enabled())
     }
 
     fn filter_records(&mut self, batch: &Batch, input: &CleanerInput) -> Result<Option<Batch>, RecordError> {
@@ -280,7 +283,7 @@ impl Rewrite {
         // stays until its horizon, so that consumers that have read the old value also see the deletion.
         let unpacked = DecodedBatch::new(batch, MAX_STORED_EXPANDED_BYTES)?;
         self.expanded_bytes += unpacked.expanded_bytes();
-        let own_horizon = self.own_horizon(header, input);
+        let own_horizon = self.own_horizon(header);
         let have_tombstones_expired = own_horizon.is_some_and(|horizon| has_expired(horizon, input));
         let map = &self.keys.map;
         let should_keep = |offset: Offset, key: Option<&[u8]>, has_value: bool| {

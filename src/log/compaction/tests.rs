@@ -41,7 +41,6 @@ struct TestLog {
     max_map_bytes: usize,
     producers: BTreeMap<ProducerId, LastBatch>,
     is_fully_replicated: bool,
-    has_copied_horizons: bool,
 }
 
 /// A record read back from the log, as (offset, key, value).
@@ -54,16 +53,7 @@ impl TestLog {
         let log = Log::create(Arc::new(disk.clone()), Path::new(DIR), &manifest, OPTIONS, WallMillis(0))
             .expect("create failed");
         let (owner, now, producers) = (TxnTracker::default(), WallMillis(1_000_000), BTreeMap::new());
-        Self {
-            disk,
-            log,
-            owner,
-            now,
-            max_map_bytes: 1 << 20,
-            producers,
-            is_fully_replicated: true,
-            has_copied_horizons: false,
-        }
+        Self { disk, log, owner, now, max_map_bytes: 1 << 20, producers, is_fully_replicated: true }
     }
 
     fn append(&mut self, batch: Batch) -> Offset {
@@ -125,7 +115,6 @@ impl TestLog {
             config: CONFIG,
             producers: self.producers.clone(),
             is_fully_replicated,
-            has_copied_horizons: self.has_copied_horizons,
         }
     }
 
@@ -363,7 +352,7 @@ fn tombstone_is_removed_after_its_delete_horizon() {
 
 #[test]
 fn a_copied_delete_horizon_starts_again_when_this_log_removes_the_earlier_records() {
-    let mut test = TestLog { has_copied_horizons: true, ..TestLog::new() };
+    let mut test = TestLog::new();
     let expire = |batch: Batch| DecodedBatch::new(&batch, 1 << 20).unwrap().retain(Some(WallMillis(1)), |_| true);
     test.put("deleted", Some("1"));
     test.put_transactional("replaced", "1");

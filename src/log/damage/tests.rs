@@ -64,7 +64,6 @@ fn begin_compaction(log: &mut Log) -> Compaction {
         config: CONFIG,
         producers,
         is_fully_replicated: true,
-        has_copied_horizons: false,
     };
     log.begin_compaction(&dirty, input).unwrap()
 }

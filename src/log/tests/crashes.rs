@@ -207,7 +207,6 @@ impl Workload {
             config,
             producers,
             is_fully_replicated: true,
-            has_copied_horizons: false,
         };
         // Only committed records are compacted, so the workload must never truncate below this offset.
         self.cleaned_to = self.cleaned_to.max(dirty.until);

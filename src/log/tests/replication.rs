@@ -46,7 +46,6 @@ fn compact(log: &mut Log) {
         config: CONFIG,
         producers,
         is_fully_replicated: true,
-        has_copied_horizons: false,
     };
     let mut pass = log.begin_compaction(&dirty, input).expect("compaction failed");
     loop {

@@ -352,11 +352,6 @@ impl PartitionInner {
         self.check_client_writes()
     }
 
-    /// Returns whether the log may have batches from another cluster.
-    pub(crate) fn may_have_copies(&self) -> bool {
-        self.writer != PartitionWriter::Clients || self.copied_end.is_some()
-    }
-
     /// Ignores the producer state that comes from before a promotion or an adoption, if this replica leads (M8).
     ///
     /// Every new leader must call this, because a follower may have rebuilt that state. A leader never does.

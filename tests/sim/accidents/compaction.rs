@@ -1,12 +1,16 @@
 //! Scenarios in which the cleaner works on a topic while one of its replicas is away, or while it is deleted.
 
+use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dohle::base::ids::{Offset, PartitionIndex};
 use dohle::client::{Consumer, Producer, ProducerOptions, TopicPartition};
-use dohle::controller::{Command, CreateTopics, DeleteTopics, ElectLeaders, ElectionKind, NewTopic, TopicNameOrId};
+use dohle::controller::{
+    AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget, CreateTopics, DeleteTopics, ElectLeaders,
+    ElectionKind, NewTopic, TopicNameOrId,
+};
 use dohle::kafka_wire::Text;
 use dohle::metadata::Image;
 
@@ -17,17 +21,21 @@ use crate::hosts::node_at;
 const USERS: &str = "users";
 const PARTITION: PartitionIndex = PartitionIndex(0);
 const DELETED_KEY: &str = "deleted";
+const DIRTY_RATIO: &str = "0.01";
+const DELETE_RETENTION: Duration = Duration::from_secs(5);
 
-/// Longer than the cleaner sleeps between two runs.
-const CLEANER_INTERVAL: Duration = Duration::from_secs(16);
+/// Longer than the cleaner sleeps between two runs, and shorter than `DELETE_RETENTION`.
+const CLEANER_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A replica has a key, and is down when the key is deleted. It must still find the tombstone when it returns, because
-/// it would otherwise serve the key for ever.
+/// it would otherwise serve the key for ever. A consumer that reads the value from it must find the tombstone too,
+/// although the replica compacts its log in between, and the delete horizon that it has copied has passed.
 pub fn key_is_deleted_while_a_replica_is_away(cluster: &mut TestCluster<'_>) -> Outcome {
+    cluster.extra_flags = "--set log.cleaner.backoff.ms=200".into();
     start_and_fill(cluster, 3)?;
     let absent = cluster.random_below(VOTERS);
     create_compacted_topic(cluster, absent, VOTERS, ("segment.ms", "1000"))?;
-    write(cluster, DELETED_KEY, Some("value"))?;
+    let first = write(cluster, DELETED_KEY, Some("value"))?;
     cluster.hosts.advance(Duration::from_secs(1))?;
     cluster.hosts.kill(absent);
     cluster.wait_for("the replica is fenced", |image| !image.nodes().is_active(node_at(absent)))?;
@@ -35,18 +43,30 @@ pub fn key_is_deleted_while_a_replica_is_away(cluster: &mut TestCluster<'_>) -> 
     // Each record closes a segment. The cleaner needs one run to date a tombstone, and another to remove it.
     let mut last = write(cluster, DELETED_KEY, None)?;
     for _ in 0..4 {
-        cluster.hosts.advance(CLEANER_INTERVAL)?;
+        cluster.hosts.advance(DELETE_RETENTION + CLEANER_INTERVAL)?;
         last = write(cluster, "other", Some("value"))?;
     }
 
+    // No log exceeds this ratio, so the replica keeps the value until the consumer has read it.
+    set_dirty_ratio(cluster, "1")?;
     cluster.start(absent);
     cluster.wait_until_healthy()?;
     cluster.submit(Command::ElectLeaders(ElectLeaders { kind: ElectionKind::Preferred, partitions: None }))?;
     let leader = |image: &Image| image.topics().named(USERS)?.partition(PARTITION)?.state.leader;
     cluster.wait_for("the replica that was away leads", |image| leader(image) == Some(node_at(absent)))?;
-    match read_deleted_key(cluster, last)? {
-        Some(_) => Err("a replica serves a key that was deleted while it was away".to_owned()),
-        None => Ok(()),
+    if read_deleted_key(cluster, first..=first)?.is_empty() {
+        return Err("the replica has compacted its log before the consumer began".to_owned());
+    }
+
+    // The consumer pauses for less than `delete.retention.ms`.
+    set_dirty_ratio(cluster, DIRTY_RATIO)?;
+    cluster.hosts.advance(CLEANER_INTERVAL)?;
+    if !read_deleted_key(cluster, first..=first)?.is_empty() {
+        return Err("a replica serves a key that was deleted while it was away".to_owned());
+    }
+    match read_deleted_key(cluster, first.plus(1)..=last)?[..] {
+        [None] => Ok(()),
+        _ => Err("a consumer has read a value, but not the tombstone that deletes it".to_owned()),
     }
 }
 
@@ -97,10 +117,11 @@ fn create_compacted_topic(
     segment_limit: (&str, &str),
 ) -> Outcome {
     let replicas = (0..replication_factor).map(|step| node_at((preferred + step) % VOTERS)).collect();
+    let delete_retention_ms = DELETE_RETENTION.as_millis().to_string();
     let configs = [
         ("cleanup.policy", "compact"),
-        ("delete.retention.ms", "1000"),
-        ("min.cleanable.dirty.ratio", "0.01"),
+        ("delete.retention.ms", &delete_retention_ms),
+        ("min.cleanable.dirty.ratio", DIRTY_RATIO),
         segment_limit,
     ];
     let topic = NewTopic {
@@ -114,6 +135,12 @@ fn create_compacted_topic(
     cluster.wait_for("the topic exists", |image| image.topics().named(USERS).is_some())
 }
 
+fn set_dirty_ratio(cluster: &mut TestCluster<'_>, ratio: &str) -> Outcome {
+    let operations = vec![("min.cleanable.dirty.ratio".to_owned(), ConfigOperation::Set(ratio.to_owned()))];
+    let change = ConfigAlteration { target: ConfigTarget::Topic(USERS.to_owned()), operations, replace_all: false };
+    cluster.submit(Command::AlterConfigs(AlterConfigs { resources: vec![change] }))
+}
+
 fn write(cluster: &mut TestCluster<'_>, key: &str, value: Option<&str>) -> Outcome<Offset> {
     let key = Bytes::from(key.to_owned());
     let value = value.map(|value| Bytes::from(value.to_owned()));
@@ -124,21 +151,21 @@ fn write(cluster: &mut TestCluster<'_>, key: &str, value: Option<&str>) -> Outco
     })
 }
 
-/// Returns the value that a consumer has for the deleted key once it has read the record at offset `last`.
-fn read_deleted_key(cluster: &mut TestCluster<'_>, last: Offset) -> Outcome<Option<Bytes>> {
+/// Returns the values that a consumer gets for the deleted key at `offsets`. A tombstone has no value.
+fn read_deleted_key(cluster: &mut TestCluster<'_>, offsets: RangeInclusive<Offset>) -> Outcome<Vec<Option<Bytes>>> {
     cluster.run_client("read the compacted topic", async move |client| {
         let partition = TopicPartition::new(&Text::from_static(USERS), PARTITION);
-        let mut consumer = Consumer::assign(&client, [(partition, Offset(0))]);
-        let mut value = None;
+        let mut consumer = Consumer::assign(&client, [(partition, *offsets.start())]);
+        let mut values = Vec::new();
         loop {
             let fetched = consumer.next().await?;
             for record in fetched.records {
-                if record.key.as_deref() == Some(DELETED_KEY.as_bytes()) {
-                    value = record.value;
+                if offsets.contains(&record.offset) && record.key.as_deref() == Some(DELETED_KEY.as_bytes()) {
+                    values.push(record.value);
                 }
             }
-            if fetched.next > last {
-                return Ok(value);
+            if fetched.next > *offsets.end() {
+                return Ok(values);
             }
         }
     })
