@@ -4,7 +4,7 @@
 //! |---|---|
 //! | gzip | gzip |
 //! | snappy | blocks after a magic header (Java and Dohle), or a single raw block (librdkafka) |
-//! | lz4 | LZ4 frames; Kafka can only read independent blocks |
+//! | lz4 | one LZ4 frame with independent blocks |
 //! | zstd | zstd frames |
 //!
 //! The caller limits the decompressed size. A size declared in the input is never trusted for an allocation.
@@ -56,6 +56,11 @@ const SNAPPY_BLOCK_BYTES: usize = 32 << 10;
 /// The maximum expansion ratio of a snappy block. The densest instruction turns 3 input bytes into 64 output bytes.
 const MAX_SNAPPY_EXPANSION: usize = 22;
 
+/// The magic bytes of an LZ4 frame. A byte of flags follows, and then a byte that holds the block size.
+const LZ4_MAGIC: &[u8] = b"\x04\x22\x4d\x18";
+/// The flag of an LZ4 frame whose blocks do not refer to earlier ones.
+const LZ4_INDEPENDENT_BLOCKS: u8 = 0x20;
+
 /// The size of each decompressed chunk. For snappy, a chunk is one block, whose size the producer chose.
 const CHUNK_BYTES: usize = 64 << 10;
 /// The largest decompressed size for which one pass is enough.
@@ -77,12 +82,11 @@ pub(super) fn setup_cost(codec: Codec, bytes: &[u8]) -> usize {
     const ZEROING_SPEEDUP: usize = 64;
 
     // The LZ4 decoder zeroes a buffer of the block size that the frame declares, however little data follows.
-    let zeroed_bytes: usize = match (codec, bytes) {
-        (Codec::Lz4, [0x04, 0x22, 0x4d, 0x18, _flags, descriptor, ..]) => {
+    let zeroed_bytes: usize = match (codec, bytes.strip_prefix(LZ4_MAGIC)) {
+        (Codec::Lz4, Some([_flags, descriptor, ..])) => {
             let size_id = (*descriptor >> 4) & 7;
             256 << (2 * size_id)
         }
-        (Codec::Lz4, _) => 8 << 20, // the block size of the legacy frame format
         _ => 0,
     };
     MIN_COST.max(zeroed_bytes / ZEROING_SPEEDUP)
@@ -139,7 +143,7 @@ pub(super) fn decompress_in_chunks(
         Codec::None => decompressor.read(&mut &*bytes),
         Codec::Gzip => decompressor.read(&mut MultiGzDecoder::new(bytes)),
         Codec::Snappy => decompressor.read_snappy(bytes),
-        Codec::Lz4 => decompressor.read(&mut FrameDecoder::new(bytes)),
+        Codec::Lz4 => decompressor.read_lz4(bytes),
         Codec::Zstd => decompressor.read_zstd(bytes),
     }?;
     Ok(decompressor.buffer)
@@ -224,6 +228,16 @@ impl Decompressor<'_> {
     fn charge(&mut self, bytes: usize) -> Result<(), RecordError> {
         self.left = self.left.checked_sub(bytes).ok_or(RecordError::Expansion { limit: self.max_bytes })?;
         Ok(())
+    }
+
+    fn read_lz4(&mut self, bytes: &[u8]) -> Result<(), RecordError> {
+        // The library also decodes linked blocks and the legacy format. Java's consumer does not, so it would stop at
+        // such a batch.
+        let flags = bytes.strip_prefix(LZ4_MAGIC).and_then(<[u8]>::first);
+        if flags.is_none_or(|flags| flags & LZ4_INDEPENDENT_BLOCKS == 0) {
+            return Err(RecordError::Decompression("expected an LZ4 frame with independent blocks".to_owned()));
+        }
+        self.read(&mut FrameDecoder::new(bytes))
     }
 
     fn read_zstd(&mut self, bytes: &[u8]) -> Result<(), RecordError> {

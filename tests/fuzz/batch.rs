@@ -27,8 +27,8 @@ const NOW: WallMillis = WallMillis(1_700_000_000_000);
 /// The largest decompressed batch size for which the fuzzer runs all of its checks. Larger batches would be too slow.
 const MAX_EXPANDED_BYTES: usize = 256 << 10;
 
-/// The most memory that validating a client's batch may allocate. The LZ4 decoder alone can reserve 16 MiB.
-const MAX_ALLOCATED_BYTES: usize = 20 << 20;
+/// The most memory that validating a client's batch may allocate. The LZ4 decoder alone can reserve 8 MiB.
+const MAX_ALLOCATED_BYTES: usize = 12 << 20;
 
 fuzz_target!(init: common::write_seeds(seeds), |input: &[u8]| run(input));
 

@@ -63,6 +63,27 @@ fn decompresses_a_raw_snappy_block() {
     assert_eq!(decompress(Codec::Snappy, &block, LIMIT), Ok(records()));
 }
 
+/// Kafka 4.3.1 decodes only the first of these frames.
+#[test]
+fn lz4_frames_that_java_cannot_read_are_rejected() {
+    let frame_with = |mode: BlockMode| {
+        let info = FrameInfo::new().block_mode(mode).block_size(BlockSize::Max64KB);
+        let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
+        encoder.write_all(&records()).expect("write failed");
+        encoder.finish().expect("finish failed")
+    };
+    let valid = frame_with(BlockMode::Independent);
+    assert_eq!(decompress(Codec::Lz4, &valid, LIMIT), Ok(records()));
+
+    let linked = frame_with(BlockMode::Linked);
+    let legacy = b"\x02\x21\x4c\x18\x02\0\0\0\x10x";
+    let without_end_mark = &valid[..valid.len() - 4];
+    for (name, frame) in [("linked", &linked[..]), ("legacy", legacy), ("without an end mark", without_end_mark)] {
+        let size = decompress(Codec::Lz4, frame, LIMIT).map(|bytes| bytes.len());
+        assert!(matches!(size, Err(RecordError::Decompression(_))), "{name}: {size:?}");
+    }
+}
+
 #[test]
 fn decompression_bombs_are_rejected() {
     let bomb = vec![0; LIMIT + 1];
