@@ -167,7 +167,6 @@ pub(crate) fn decode_append_reply(
     use proto::append_reply::Result;
     Ok(match reply.result.ok_or_else(|| missing_field("result"))? {
         Result::Success(_) => Ok(last),
-        Result::Partial(partial) => Ok(partial.matching.map(decode_log_id)),
         Result::Conflict(_) => {
             let log_id = previous.ok_or_else(|| missing_field("previous entry to conflict with"))?;
             Err(AppendError::Conflict { log_id, hint: None })
