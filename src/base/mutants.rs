@@ -158,6 +158,8 @@ pub enum Mutant {
     TombstoneNotAwaited,
     /// Planted bug: a replica keeps the delete horizon of its leader, and so removes a value and its tombstone at once.
     CopiedHorizonKept,
+    /// Planted bug: a starting node serves clients before its broker has the security stage that its controller has.
+    StageAheadOfBroker,
     /// Planted bug: a leader accepts a marker from a coordinator that its metadata shows to be replaced.
     ReplacedCoordinatorAccepted,
     /// Planted bug: a coordinator that is cut off holds its responses back for as long as one with a slow disk.
@@ -189,7 +191,7 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    pub const ALL: [Self; 88] = [
+    pub const ALL: [Self; 89] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -264,6 +266,7 @@ impl Mutant {
         Self::AbsentMarkerDropped,
         Self::TombstoneNotAwaited,
         Self::CopiedHorizonKept,
+        Self::StageAheadOfBroker,
         Self::ReplacedCoordinatorAccepted,
         Self::IsolatedCoordinatorWaits,
         Self::OutdatedOffsetsReturned,

@@ -29,6 +29,8 @@ use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
 use crate::base::executor::{Task, Worker};
+use crate::base::ids::MetadataIndex;
+use crate::base::mutants::Mutant;
 use crate::base::quote::excerpt;
 use crate::broker::{Broker, SubmitError};
 use crate::config::listener::{Address, ListenerConfig, Protocol};
@@ -233,7 +235,7 @@ impl SecurityManager {
         controller: &SetOnce<Controller>,
         started: &SetOnce<Option<Broker>>,
     ) -> Result<std::convert::Infallible, StartError> {
-        let mut caught_up = std::pin::pin!(wait_until_caught_up(controller, started));
+        let mut caught_up = std::pin::pin!(wait_until_caught_up(controller, started, MetadataIndex::default()));
         let mut images = None;
         let mut is_caught_up = false;
         loop {
@@ -246,9 +248,15 @@ impl SecurityManager {
                 () = wait_for_stage_above(images.as_mut(), self.state.stage) => {}
                 () = sleep(SECRET_RELOAD_INTERVAL) => self.reload_secret().await,
             }
-            let Some(stage) = images.as_ref().map(|images| images.borrow().security_stage()) else { continue };
-            if stage > self.state.stage {
-                self.raise_stage(stage).await?;
+            let Some(image) = images.as_ref().map(|images| Arc::clone(&images.borrow())) else { continue };
+            if image.security_stage() > self.state.stage {
+                self.raise_stage(image.security_stage()).await?;
+
+                // A stage from the controller can be newer than the broker's registration. Until the broker has it too,
+                // its metadata would seem to be rolled back, and it would reject every password.
+                if !is_caught_up && !Mutant::StageAheadOfBroker.is_enabled() {
+                    caught_up.set(wait_until_caught_up(controller, started, image.applied()));
+                }
             }
             if is_caught_up {
                 self.security.updates().is_caught_up.send_replace(true);
@@ -492,10 +500,16 @@ fn list_access(image: &Image) -> String {
 }
 
 /// Waits until the node has all metadata that was committed before it started, and returns the source of that metadata.
-async fn wait_until_caught_up(controller: &SetOnce<Controller>, started: &SetOnce<Option<Broker>>) -> ImageReceiver {
+/// A broker must also have reached `index`, which the node's controller has applied.
+async fn wait_until_caught_up(
+    controller: &SetOnce<Controller>,
+    started: &SetOnce<Option<Broker>>,
+    index: MetadataIndex,
+) -> ImageReceiver {
     match started.wait().await {
         Some(broker) => {
             broker.wait_until_caught_up().await;
+            broker.wait_for_index(index).await;
             broker.images()
         }
         None => {

@@ -59,7 +59,8 @@ pub struct SecurityUpdates {
     pub is_admin_locked: watch::Sender<bool>,
     /// Whether the node knows that its cluster does not require TLS of clients yet, and was not started locked.
     pub admits_anonymous_clients: watch::Sender<bool>,
-    /// Whether the node has applied all metadata that was committed before it started.
+    /// Whether the node has applied all metadata that was committed before it started, and its broker has applied
+    /// every stage that the node has taken from its controller.
     pub is_caught_up: watch::Sender<bool>,
 }
 
@@ -110,6 +111,13 @@ impl NodeSecurity {
     pub(crate) fn is_rolled_back(&self, image: &Image) -> bool {
         let stage = self.applied_stage();
         stage >= SecurityStage::Audit && image.security_stage() < stage
+    }
+
+    /// Waits until `is_caught_up` is set. Before that, [`Self::is_rolled_back`] can also mean that the broker lags.
+    pub(crate) async fn wait_until_caught_up(&self) {
+        let mut caught_up = self.updates.is_caught_up.subscribe();
+        // This cannot fail, because `self` holds the sender.
+        drop(caught_up.wait_for(|is_caught_up| *is_caught_up).await);
     }
 
     /// Turns the name in a token, a certificate or a JAAS configuration into a login. Every port must use this function

@@ -4,6 +4,9 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::thread;
+use std::time::Duration;
 
 use dohle::admin::port::{AdminGate, AdminPort, NodeServices};
 use dohle::config::listener::Protocol;
@@ -116,8 +119,20 @@ async fn no_password_works_while_the_metadata_is_outdated_or_rolled_back() {
     block_in_place(|| {
         security.updates().is_admin_locked.send_replace(true);
         assert_eq!(scrape(&admin), 503, "the node has not caught up yet");
-        security.updates().is_caught_up.send_replace(true);
+
+        // A node that is still catching up can know a stage that its broker lacks. A login must wait for the broker,
+        // because clients do not retry a rejected password. The test ends the difference by lowering the stage.
+        security.updates().stage.send_replace(SecurityStage::Audit);
+        let (sender, early_login) = mpsc::sync_channel(1);
+        thread::scope(|scope| {
+            scope.spawn(|| sender.send(log_in(&sasl)));
+            assert_eq!(early_login.recv_timeout(Duration::from_millis(500)), Err(RecvTimeoutError::Timeout));
+            security.updates().stage.send_replace(SecurityStage::Open);
+            security.updates().is_caught_up.send_replace(true);
+        });
+        assert_eq!(early_login.try_recv(), Ok([ErrorCode::None; 2]));
         assert_eq!((log_in(&sasl), scrape(&admin)), ([ErrorCode::None; 2], 200));
+
         // The metadata is still at the stage `Open`.
         security.updates().stage.send_replace(SecurityStage::Audit);
         assert_eq!((log_in(&sasl), scrape(&admin)), ([ErrorCode::SaslAuthenticationFailed; 2], 503));

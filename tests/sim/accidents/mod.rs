@@ -8,6 +8,7 @@ mod coordinators;
 mod lost_replies;
 mod lost_writes;
 mod rolling_restart;
+mod security;
 pub mod test_cluster;
 pub mod transactions;
 
@@ -43,7 +44,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 28] = [
+const SCENARIOS: [(&str, Scenario); 29] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -72,6 +73,7 @@ const SCENARIOS: [(&str, Scenario); 28] = [
     ("a topic is created again during a compaction", compaction::topic_is_created_again_during_a_compaction),
     ("a replaced coordinator gets an OffsetFetch", coordinators::replaced_coordinator_gets_an_offset_fetch),
     ("offsets are fetched without a controller", coordinators::offsets_are_fetched_without_a_controller),
+    ("the security stage rises while a broker opens its logs", security::stage_rises_while_a_broker_opens_its_logs),
 ];
 
 /// The number of scenarios. Consecutive seeds cycle through them.

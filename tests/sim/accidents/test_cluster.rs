@@ -299,6 +299,11 @@ impl TestCluster<'_> {
         is_found
     }
 
+    /// Returns how often the nodes have logged the event with this id.
+    pub fn count_events(&self, id: &str) -> usize {
+        self.trace.text().matches(&format!(" event={id} ")).count()
+    }
+
     /// Runs `metadata restore` on a stopped node if `backup` is given, and `quorum recover` otherwise. Half of the
     /// time, the command is killed at a random point and then run again.
     pub fn recover(&mut self, index: usize, backup: Option<&Backup>) -> Outcome {

@@ -39,7 +39,7 @@ mod recreated_topic;
 mod replicas;
 mod restored_topic;
 pub mod schemas;
-mod security;
+pub mod security;
 mod streams_member;
 mod tasks;
 mod tiering;

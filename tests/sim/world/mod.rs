@@ -34,7 +34,8 @@ pub struct Machine {
     pub disk: SimDisk,
     /// A switch that pauses the machine's process while it is closed, like SIGSTOP.
     pub gate: Gate,
-    /// A switch that, while closed, makes every attempt to create or remove a partition directory hang.
+    /// A switch that, while closed, makes every attempt to create or remove a partition directory hang. A process
+    /// that starts in that time cannot open its logs either. It works only with [`Self::with_disk_stalls`].
     pub directory_gate: Gate,
     /// The switches that make single log directories hang. They work only with [`Self::with_disk_stalls`].
     pub disk_gates: DiskGates,

@@ -51,11 +51,13 @@ impl SimExecutor {
             "log-flush" => (300, 1),
             "raft-log" => (30, 2),
             "log-directories" => (1_500, 1),
+            "log-open" if self.directory_gate.is_closed() => (0, 0),
             _ if disk.is_some() => (0, 0),
             _ => return Arc::new(InlineWorker),
         };
         let Some(rng) = &self.stall_rng else { return Arc::new(InlineWorker) };
-        let gate = if name == "log-directories" { self.directory_gate.clone() } else { Gate::default() };
+        let uses_directories = matches!(name, "log-directories" | "log-open");
+        let gate = if uses_directories { self.directory_gate.clone() } else { Gate::default() };
         let latency_ms = Arc::clone(&self.sync_latency_ms);
         Arc::new(SlowWorker::start(rng.fork(), &gate, disk.unwrap_or_default(), max_stall_ms, syncs, latency_ms))
     }

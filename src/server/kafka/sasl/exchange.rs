@@ -168,8 +168,8 @@ impl Exchange {
 
         let (reply, identity) = match mechanism {
             SaslMechanism::Plain => self.evaluate_plain(message).await?,
-            SaslMechanism::ScramSha256 => self.evaluate_scram(ScramMechanism::Sha256, message)?,
-            SaslMechanism::ScramSha512 => self.evaluate_scram(ScramMechanism::Sha512, message)?,
+            SaslMechanism::ScramSha256 => self.evaluate_scram(ScramMechanism::Sha256, message).await?,
+            SaslMechanism::ScramSha512 => self.evaluate_scram(ScramMechanism::Sha512, message).await?,
             SaslMechanism::OauthBearer => self.evaluate_token(message).await?,
         };
         let mut response = SaslAuthenticateResponse { auth_bytes: Bytes::from(reply), ..Default::default() };
@@ -207,7 +207,7 @@ impl Exchange {
         // Check the password even if the user does not exist, so that the time taken does not reveal who does.
         let listed = &self.logins.config.plain_users;
         let (exists, login) = if listed.is_empty() {
-            let image = self.context.raw_broker().image();
+            let image = self.wait_for_users().await;
             let verified = self.context.security.logins.verify_password(&image, self.from.ip(), user, password).await;
             (image.users().contains(user) && !self.context.security.is_rolled_back(&image), verified)
         } else {
@@ -226,8 +226,8 @@ impl Exchange {
         }
     }
 
-    fn evaluate_scram(&mut self, mechanism: ScramMechanism, message: &[u8]) -> Result<Evaluation, LoginError> {
-        let image = self.context.raw_broker().image();
+    async fn evaluate_scram(&mut self, mechanism: ScramMechanism, message: &[u8]) -> Result<Evaluation, LoginError> {
+        let image = self.wait_for_users().await;
         let Some(server) = self.scram.take() else {
             let mut random = [0; 16];
             self.context.world().entropy.fill(&mut random);
@@ -249,6 +249,18 @@ impl Exchange {
             Ok(_) | Err(ScramError::WrongProof) => Err(LoginError::UnknownUser),
             Err(error) => Err(error.into()),
         }
+    }
+
+    /// Returns the metadata with which to check a password.
+    ///
+    /// A starting node can have a stage from its controller that the broker has yet to apply. That looks like a
+    /// rollback, but the login must not fail, because clients do not retry a rejected password.
+    async fn wait_for_users(&self) -> Arc<Image> {
+        let broker = self.context.raw_broker();
+        if self.context.security.is_rolled_back(&broker.image()) {
+            self.context.security.wait_until_caught_up().await;
+        }
+        broker.image()
     }
 
     /// Returns a user's SCRAM credential and `true`. For an unknown user, returns a fake credential and `false`. The

@@ -34,7 +34,7 @@ use super::{Cluster, Phase, Protection, Workload};
 use crate::runner::Coverage;
 use crate::world::Machine;
 use crate::world::rng::SharedRng;
-pub use credentials::{admin_runtime, prepare_node};
+pub use credentials::{admin_runtime, prepare_node, write_secret};
 use model::Model;
 
 /// The restricted users.
