@@ -166,11 +166,15 @@ async fn call_admin_methods(address: &str, user: &str) -> Vec<(String, Response)
     let named = |name: &str| [&[0x0a, name.len() as u8][..], name.as_bytes(), &[0x28, 1][..]].concat();
     let mut messages = vec![("empty", Vec::new()), ("internal", vec![0x08, 1]), ("collision", named("own_clash"))];
     messages.extend(EACH.split('|').map(|name| (name, named(name))));
-    let channel = Endpoint::from_shared(format!("http://{address}")).unwrap().connect().await.unwrap();
+    let endpoint = Endpoint::from_shared(format!("http://{address}")).unwrap();
+    let mut channel = endpoint.connect_lazy();
     let (mut service, mut responses) = ("", Vec::new());
     for line in include_str!("../../../../proto/admin.proto").lines() {
         let method = match line.trim().split([' ', '(']).collect::<Vec<_>>()[..] {
             ["service", name, ..] => {
+                // The node's HTTP/2 library closes a connection after about 280 small bodies have arrived for calls
+                // that were already rejected. That happens on a busy machine, so each service gets a new connection.
+                channel = endpoint.connect_lazy();
                 service = name;
                 continue;
             }
