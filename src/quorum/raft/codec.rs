@@ -275,7 +275,7 @@ pub(crate) fn encode_transfer_reply(reply: &TransferLeaderResponse<Types>) -> pr
         Ok(()) => Result::Accepted(proto::Blank {}),
         Err(TransferLeaderError::VoteChanged { actual, .. }) => Result::VoteChanged(encode_vote(actual)),
         Err(TransferLeaderError::LogNotFlushed { actual, .. }) => {
-            Result::NotFlushed(proto::Partial { matching: actual.as_ref().map(encode_log_id) })
+            Result::NotFlushed(proto::NotFlushed { matching: actual.as_ref().map(encode_log_id) })
         }
     };
     proto::TransferReply { result: Some(result) }
