@@ -35,6 +35,7 @@ use crate::kafka_api::WireClient;
 
 const USER: &str = "mallory";
 const PASSWORD: &str = "planted";
+const MECHANISMS: [&str; 2] = ["PLAIN", "SCRAM-SHA-256"];
 
 fn create_user(address: &str) {
     let upsertion = ScramCredentialUpsertion {
@@ -49,17 +50,19 @@ fn create_user(address: &str) {
     assert_eq!(WireClient::connect(address).call_latest(&request).results[0].error_code, ErrorCode::None);
 }
 
-/// Returns the results of a PLAIN login and of a SCRAM login.
+fn log_in_with(mechanism: &str, address: &str) -> ErrorCode {
+    let mut wire = WireClient::connect(address);
+    assert_eq!(handshake(&mut wire, 1, mechanism).error_code, ErrorCode::None);
+    let message = match mechanism {
+        "PLAIN" => plain(USER, PASSWORD),
+        _ => start_scram(&mut wire, ScramMechanism::Sha256, USER, PASSWORD).1,
+    };
+    authenticate(&mut wire, message).error_code
+}
+
+/// Returns the result of a login with each mechanism.
 fn log_in(address: &str) -> [ErrorCode; 2] {
-    ["PLAIN", "SCRAM-SHA-256"].map(|mechanism| {
-        let mut wire = WireClient::connect(address);
-        assert_eq!(handshake(&mut wire, 1, mechanism).error_code, ErrorCode::None);
-        let message = match mechanism {
-            "PLAIN" => plain(USER, PASSWORD),
-            _ => start_scram(&mut wire, ScramMechanism::Sha256, USER, PASSWORD).1,
-        };
-        authenticate(&mut wire, message).error_code
-    })
+    MECHANISMS.map(|mechanism| log_in_with(mechanism, address))
 }
 
 /// Returns the HTTP status of a request for the metrics.
@@ -123,14 +126,16 @@ async fn no_password_works_while_the_metadata_is_outdated_or_rolled_back() {
         // A node that is still catching up can know a stage that its broker lacks. A login must wait for the broker,
         // because clients do not retry a rejected password. The test ends the difference by lowering the stage.
         security.updates().stage.send_replace(SecurityStage::Audit);
-        let (sender, early_login) = mpsc::sync_channel(1);
+        let (sender, early_logins) = mpsc::sync_channel(MECHANISMS.len());
         thread::scope(|scope| {
-            scope.spawn(|| sender.send(log_in(&sasl)));
-            assert_eq!(early_login.recv_timeout(Duration::from_millis(500)), Err(RecvTimeoutError::Timeout));
+            for mechanism in &MECHANISMS {
+                scope.spawn(|| sender.send(log_in_with(mechanism, &sasl)));
+            }
+            assert_eq!(early_logins.recv_timeout(Duration::from_millis(500)), Err(RecvTimeoutError::Timeout));
             security.updates().stage.send_replace(SecurityStage::Open);
             security.updates().is_caught_up.send_replace(true);
         });
-        assert_eq!(early_login.try_recv(), Ok([ErrorCode::None; 2]));
+        assert_eq!(early_logins.try_iter().collect::<Vec<_>>(), [ErrorCode::None; 2]);
         assert_eq!((log_in(&sasl), scrape(&admin)), ([ErrorCode::None; 2], 200));
 
         // The metadata is still at the stage `Open`.
