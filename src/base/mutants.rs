@@ -156,8 +156,8 @@ pub enum Mutant {
     AbsentMarkerDropped,
     /// Planted bug: compaction removes a tombstone that a replica which is out of sync has not copied yet.
     TombstoneNotAwaited,
-    /// Planted bug: a replica keeps the delete horizon of its leader, and so removes a value and its tombstone at once.
-    CopiedHorizonKept,
+    /// Planted bug: compaction removes a tombstone while another replica still has the value that it deletes.
+    SlowCleanerIgnored,
     /// Planted bug: a starting node serves clients before its broker has the security stage that its controller has.
     StageAheadOfBroker,
     /// Planted bug: a leader accepts a marker from a coordinator that its metadata shows to be replaced.
@@ -265,7 +265,7 @@ impl Mutant {
         Self::RemountUnnoticed,
         Self::AbsentMarkerDropped,
         Self::TombstoneNotAwaited,
-        Self::CopiedHorizonKept,
+        Self::SlowCleanerIgnored,
         Self::StageAheadOfBroker,
         Self::ReplacedCoordinatorAccepted,
         Self::IsolatedCoordinatorWaits,

@@ -695,7 +695,6 @@ fn target_role(image: &Image, topic: &Topic, index: PartitionIndex, me: NodeId) 
             unclean_epoch: state.unclean_epoch,
             is_being_added: assigned.only(me).is_subset_of(state.adding.without(state.isr)),
             is_in_isr: assigned.only(me).is_subset_of(state.isr),
-            is_fully_replicated: assigned.all().is_subset_of(state.isr),
         }),
         None => TargetRole::Wait,
     })

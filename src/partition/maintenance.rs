@@ -7,7 +7,8 @@
 //! `log.retention.check.interval.ms` after broker start, like Kafka's periodic task. A partition skips a retention
 //! check if it would have nothing to delete.
 //!
-//! Each replica compacts independently, below its high watermark and before the first open transaction.
+//! Each replica compacts its own log, below its high watermark and before the first open transaction. Tombstones and
+//! transaction markers expire only where all replicas have done so (R15).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -321,24 +322,23 @@ impl Partition {
         dirty: &DirtyRange,
         max_key_bytes: usize,
     ) -> Result<Option<Compaction>, PartitionError> {
-        let now = self.context.wall();
         let entropy = &self.context.world.entropy;
         let map_secret = [entropy.next_u64(), entropy.next_u64()];
         let mut state = self.lock();
         let Some(rules) = state.settings.cleanup.compact.filter(|_| !state.log.is_moving()) else { return Ok(None) };
         let producers = last_batches(&state.producers.export());
-        let is_fully_replicated = match &state.role {
-            Role::Leading(leader) => leader.core.is_fully_replicated(),
-            Role::Following(follower) => follower.core.is_fully_replicated(),
-            Role::Changing => false,
-        };
+
+        // Read the clock under the lock, or the time could be from before `all_cleaned_to` advanced.
+        let Moment { now, wall } = self.context.moment();
+        let all_cleaned_ms_ago = i64::try_from(now.ms_since(state.maintenance.all_cleaned_at)).unwrap_or(0);
         let input = CleanerInput {
-            now,
+            now: wall,
             max_map_bytes: max_key_bytes,
             map_secret,
             config: rules,
             producers,
-            is_fully_replicated,
+            all_cleaned_to: state.all_cleaned_to(),
+            all_cleaned_at: WallMillis(wall.0 - all_cleaned_ms_ago),
         };
         Ok(Some(state.log.begin_compaction(dirty, input)?))
     }
@@ -366,6 +366,11 @@ impl Partition {
     pub fn finish_compaction(self: &Arc<Self>, pass: &Compaction, cleaned_to: Offset) {
         self.with_state(|state, effects| {
             if state.log.finish_compaction(pass, cleaned_to) {
+                match &mut state.role {
+                    Role::Leading(leader) => leader.core.on_cleaned(cleaned_to, &mut leader.effects),
+                    Role::Following(follower) => follower.core.on_cleaned(cleaned_to, &mut follower.effects),
+                    Role::Changing => {}
+                }
                 state.request_maintenance(self, effects);
             } else {
                 state.maintenance.compaction_stalled_at = Some(state.log.active_base());

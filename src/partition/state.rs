@@ -145,6 +145,8 @@ pub(super) struct MaintenanceState {
     pub(super) retention_check_at: Option<Millis>,
     /// The base offset of the active segment when compaction last failed or made no progress.
     pub(super) compaction_stalled_at: Option<Offset>,
+    /// When this replica learned the current offset up to which all replicas are compacted.
+    pub(super) all_cleaned_at: Millis,
 }
 
 pub(super) enum Role {
@@ -177,7 +179,8 @@ pub(super) struct FollowerState {
 pub(super) struct LogEpochs<'a>(pub(super) &'a Log);
 
 pub(super) fn log_ends(log: &Log) -> LogOffsets {
-    LogOffsets { log_start: log.log_start(), end: log.log_end(), flushed_end: log.recovery_point().min(log.log_end()) }
+    let flushed_end = log.recovery_point().min(log.log_end());
+    LogOffsets { log_start: log.log_start(), end: log.log_end(), flushed_end, cleaned_to: log.cleaned_to() }
 }
 
 /// A truncation or reset that can no longer be cancelled and is not durable yet.
@@ -403,7 +406,7 @@ impl Partition {
 }
 
 impl PartitionInner {
-    /// Returns the high watermark and log start offset, which a leader sends to its followers with the records.
+    /// Returns the offsets that a leader sends to its followers with the records.
     pub(super) fn watermarks(&self) -> Watermarks {
         // T4: if this log starts after the remote end, followers may have the only copies of the records in between.
         let local_start = self.log.log_start();
@@ -414,7 +417,17 @@ impl PartitionInner {
             TieringPhase::Ended => self.saved_start,
             _ => SavedStart::NONE.outdating(self.saved_start.outdated_before),
         };
-        Watermarks { high_watermark: self.role.high_watermark(), log_start, saved_start }
+        let all_cleaned_to = self.all_cleaned_to();
+        Watermarks { high_watermark: self.role.high_watermark(), log_start, saved_start, all_cleaned_to }
+    }
+
+    /// Returns the offset up to which every replica is known to have compacted its log. See replication rule R15.
+    pub(super) fn all_cleaned_to(&self) -> Offset {
+        match &self.role {
+            Role::Leading(leader) => leader.core.all_cleaned_to(),
+            Role::Following(follower) => follower.core.all_cleaned_to(),
+            Role::Changing => Offset(0),
+        }
     }
 
     /// Returns the offset below which all records are replicated and no transaction is open.

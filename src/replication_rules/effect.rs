@@ -13,6 +13,8 @@ use crate::metadata::saved_start::SavedStart;
 pub enum LeaderEffect {
     /// The high watermark advanced to this offset. Wake the waiting requests and notify the followers.
     HighWatermark(Offset),
+    /// The offset up to which all replicas are compacted has changed. Note the time, and notify the followers.
+    AllCleanedTo(Offset),
     /// Send this proposal to the active controller. Always report the outcome, even after a timeout.
     ProposeIsr(IsrProposal),
     /// Call `tick` at this time. This does not cancel the timers requested by previous `WakeAt` effects.
@@ -39,6 +41,8 @@ pub(crate) enum FollowerEffect {
     HighWatermark(Offset),
     /// The leader's log start advanced, so records before this offset may be deleted.
     LogStart(Offset),
+    /// The offset up to which all replicas are compacted has changed. Note the time.
+    AllCleanedTo(Offset),
     /// Save the leader's latest deletion, because a remote store may still have the records.
     SaveStart(SavedStart),
     /// The replica stopped replicating and kept its data. An operator must compare the logs.

@@ -41,8 +41,6 @@ pub struct Leadership {
     /// A reassignment is adding this replica, and it is not in the ISR yet.
     pub is_being_added: bool,
     pub is_in_isr: bool,
-    /// Every replica of the partition is in the ISR.
-    pub is_fully_replicated: bool,
 }
 
 /// The header of a data message from the leader, which carries one or more whole batches.
@@ -53,7 +51,7 @@ pub struct DataHeader {
     pub base_offset: Offset,
 }
 
-/// The leader's high watermark and log start offset.
+/// The offsets that a leader sends to its followers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Watermarks {
     pub high_watermark: Offset,
@@ -61,11 +59,13 @@ pub struct Watermarks {
     /// The part of the leader's saved start that the metadata does not have (T6). The log start cannot take its place,
     /// because a follower whose metadata is behind would take local retention for a deletion.
     pub saved_start: SavedStart,
+    /// The offset up to which every replica is known to have compacted its log (R15).
+    pub all_cleaned_to: Offset,
 }
 
 impl Watermarks {
     pub fn new(high_watermark: Offset, log_start: Offset) -> Self {
-        Self { high_watermark, log_start, saved_start: SavedStart::NONE }
+        Self { high_watermark, log_start, saved_start: SavedStart::NONE, all_cleaned_to: Offset(0) }
     }
 }
 
@@ -85,6 +85,8 @@ pub(crate) struct Follower {
     /// Records below this offset are known to be committed. Only an unclean leader election may truncate them. See
     /// replication rule R3.
     high_watermark: Offset,
+    /// The leader's latest [`Watermarks::all_cleaned_to`].
+    all_cleaned_to: Offset,
     leadership: Option<Leadership>,
     /// The last leader epoch in which this log was known to match the leader's.
     matched_epoch: Option<LeaderEpoch>,
@@ -121,6 +123,7 @@ impl Follower {
         Self {
             log,
             high_watermark,
+            all_cleaned_to: Offset(0),
             leadership,
             matched_epoch,
             phase,
@@ -228,7 +231,7 @@ impl Follower {
                 self.phase = Phase::Streaming(stream);
                 self.matched_epoch = self.leadership.map(|leadership| leadership.leader_epoch);
                 self.apply_watermarks(Watermarks::new(high_watermark, log_start), effects);
-                self.acknowledge(effects); // report the flushed offset, which the open request does not carry
+                self.acknowledge(effects); // report the offsets that the open request does not carry
             }
             OpenResponse::Diverged(theirs) => self.on_diverged(theirs, epochs, effects),
             OpenResponse::OutOfRange { log_start } if log_start > self.log.end => {
@@ -289,6 +292,12 @@ impl Follower {
         }
     }
 
+    /// Records that the log was compacted up to `cleaned_to`.
+    pub fn on_cleaned(&mut self, cleaned_to: Offset, effects: &mut FollowerEffects) {
+        self.log.cleaned_to = cleaned_to;
+        self.acknowledge(effects);
+    }
+
     /// Handles a watermark update that the leader sent without data.
     pub fn on_watermarks(&mut self, stream: StreamId, watermarks: Watermarks, effects: &mut FollowerEffects) {
         if self.phase == Phase::Streaming(stream) {
@@ -333,12 +342,13 @@ impl Follower {
         self.log.end = self.log.end.min(to);
         self.log.log_start = self.log.log_start.min(to); // a truncated batch may have straddled the log start
         self.log.flushed_end = self.log.flushed_end.min(to);
+        self.log.cleaned_to = self.log.cleaned_to.min(to);
         self.high_watermark = self.high_watermark.min(to); // decreases only after an unclean election (R3)
         self.reopen(0, effects);
     }
 
     pub fn on_restarted(&mut self, log_start: Offset, effects: &mut FollowerEffects) {
-        self.log = LogOffsets { log_start, end: log_start, flushed_end: log_start };
+        self.log = LogOffsets::new(log_start, log_start, log_start);
         self.high_watermark = log_start;
         self.needs_fresh_copy = false;
         self.reopen(0, effects);
@@ -373,9 +383,10 @@ impl Follower {
         self.leadership.is_some_and(|leadership| leadership.is_being_added)
     }
 
-    /// Returns whether every replica is in the ISR, according to the latest metadata.
-    pub fn is_fully_replicated(&self) -> bool {
-        self.leadership.is_some_and(|leadership| leadership.is_fully_replicated)
+    /// Returns the offset up to which every replica is known to have compacted its log. Without a stream, this follower
+    /// would not learn of a new replica, so it knows of no such offset. See replication rule R15.
+    pub fn all_cleaned_to(&self) -> Offset {
+        if matches!(self.phase, Phase::Streaming(_)) { self.all_cleaned_to } else { Offset(0) }
     }
 
     /// Decides where to truncate a log that has diverged from the leader's, and whether that truncation is safe. See
@@ -452,6 +463,12 @@ impl Follower {
         }
         if watermarks.saved_start != SavedStart::NONE {
             effects.push(FollowerEffect::SaveStart(watermarks.saved_start));
+        }
+
+        // Unlike the other offsets, this one can decrease, for example when a replica is added.
+        if watermarks.all_cleaned_to != self.all_cleaned_to {
+            self.all_cleaned_to = watermarks.all_cleaned_to;
+            effects.push(FollowerEffect::AllCleanedTo(watermarks.all_cleaned_to));
         }
     }
 

@@ -84,6 +84,8 @@ pub(crate) struct Leader {
     /// The high watermark when this leader epoch began.
     inherited_high_watermark: Offset,
     high_watermark: Offset,
+    /// The offset up to which every replica is known to have compacted its log (R15).
+    all_cleaned_to: Offset,
     /// The followers, sorted by id.
     followers: Vec<RemoteReplica>,
     proposal_state: ProposalState,
@@ -133,6 +135,7 @@ impl Leader {
             epoch_start: log.end,
             inherited_high_watermark: high_watermark,
             high_watermark,
+            all_cleaned_to: Offset(0),
             followers: assignment.followers(me).map(|replica| RemoteReplica::new(replica, log.end, now)).collect(),
             proposal_state: ProposalState::Idle,
             attempt: 0,
@@ -177,6 +180,12 @@ impl Leader {
         assert!(flushed_end <= self.log.end, "leader flushed to {flushed_end}, past its log end {}", self.log.end);
         self.log.flushed_end = self.log.flushed_end.max(flushed_end);
         self.reevaluate(now, effects);
+    }
+
+    /// Records that the log was compacted up to `cleaned_to`.
+    pub fn on_cleaned(&mut self, cleaned_to: Offset, effects: &mut LeaderEffects) {
+        self.log.cleaned_to = cleaned_to;
+        self.update_all_cleaned_to(effects);
     }
 
     /// Records that retention or DeleteRecords advanced the log start.
@@ -226,8 +235,8 @@ impl Leader {
             return OpenResponse::Diverged(divergence);
         }
 
-        // The first acknowledgement will report the flushed offset.
-        let offsets = LogOffsets { log_start: request.log_start, end: request.log_end, flushed_end: request.log_start };
+        // The first acknowledgement will report the flushed and the compacted offset.
+        let offsets = LogOffsets::new(request.log_start, request.log_end, request.log_start);
         follower.open(request.stream, offsets, self.log.end, now);
         if request.is_rebuilding {
             follower.resume_rebuild(self.log.end);
@@ -433,9 +442,9 @@ impl Leader {
         isr
     }
 
-    /// Returns whether every replica is in the ISR and therefore has all committed records.
-    pub fn is_fully_replicated(&self) -> bool {
-        self.followers.iter().all(|follower| follower.in_isr)
+    /// Returns the offset up to which every replica is known to have compacted its log. See replication rule R15.
+    pub fn all_cleaned_to(&self) -> Offset {
+        self.all_cleaned_to
     }
 
     /// Returns whether the ISR is too small for the high watermark to advance.
@@ -481,7 +490,23 @@ impl Leader {
     fn reevaluate(&mut self, now: Millis, effects: &mut LeaderEffects) {
         self.maybe_change_isr(now, effects);
         self.advance_high_watermark(now, effects);
+        self.update_all_cleaned_to(effects);
         self.schedule_wake(now, effects);
+    }
+
+    /// Finds the lowest compacted offset among all replicas. Those outside the ISR count too, because they can return
+    /// with the records that a tombstone deletes. See replication rule R15.
+    fn update_all_cleaned_to(&mut self, effects: &mut LeaderEffects) {
+        let is_counted = |follower: &&RemoteReplica| follower.in_isr || !Mutant::TombstoneNotAwaited.is_enabled();
+        let cleaned_to =
+            |log: LogOffsets| if Mutant::SlowCleanerIgnored.is_enabled() { log.end } else { log.cleaned_to };
+        let followers = self.followers.iter().filter(is_counted);
+        let reported = followers.map(|follower| follower.offsets().map_or(Offset(0), cleaned_to));
+        let lowest = reported.fold(cleaned_to(self.log), Offset::min);
+        if lowest != self.all_cleaned_to {
+            self.all_cleaned_to = lowest;
+            effects.push(LeaderEffect::AllCleanedTo(lowest));
+        }
     }
 
     /// Raises the high watermark to the lowest log end among current and joining ISR members, if min ISR is met. See

@@ -53,6 +53,8 @@
 //!   is known to match the leader's (`follower.rs`, `partition/read/fetch.rs`).
 //! * **R14.** A new leader starts at the last high watermark it knew, and reports no latest offset until that reaches
 //!   the start of its epoch. Producer sequences survive a change of leader (`leader.rs`, `producers.rs`).
+//! * **R15.** Followers report how far they have compacted their logs, and the leader sends them the minimum of all
+//!   replicas. Tombstones and transaction markers expire only below that offset (`leader.rs`, `log/compaction/`).
 //!
 //! # Usage
 //!
@@ -90,21 +92,29 @@ mod tests;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::mutants::Mutant;
 
-/// The start, end and flushed end of one replica's log.
+/// The offsets of one replica's log that a follower reports to its leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogOffsets {
     pub log_start: Offset,
     pub end: Offset,
     pub flushed_end: Offset,
+    /// The offset up to which the log has been compacted.
+    pub cleaned_to: Offset,
 }
 
 impl LogOffsets {
+    /// Returns the offsets of a log that has not been compacted.
+    pub fn new(log_start: Offset, end: Offset, flushed_end: Offset) -> Self {
+        Self { log_start, end, flushed_end, cleaned_to: Offset(0) }
+    }
+
     /// Keeps the higher of each offset from two reports about one log, because reports may arrive out of order.
     pub(crate) fn merge(self, other: Self) -> Self {
         Self {
             log_start: self.log_start.max(other.log_start),
             end: self.end.max(other.end),
             flushed_end: self.flushed_end.max(other.flushed_end),
+            cleaned_to: self.cleaned_to.max(other.cleaned_to),
         }
     }
 }

@@ -166,10 +166,15 @@ pub(super) fn decode_acks(
     if [acks.end_offset.len(), acks.flushed_offset.len(), acks.log_start.len()] != [rows; 3] {
         return Err(MalformedFrame("the arrays in an Acks frame must all have the same length"));
     }
-    let starts = acks.log_start.iter().copied().map(Offset);
-    let ends = acks.end_offset.iter().copied().map(Offset).zip(acks.flushed_offset.iter().copied().map(Offset));
-    let ends = ends.zip(starts).map(|((end, flushed_end), log_start)| LogOffsets { log_start, end, flushed_end });
-    Ok(acks.handle.iter().copied().zip(ends))
+    Ok(acks.handle.iter().enumerate().map(|(row, handle)| {
+        let offsets = LogOffsets {
+            log_start: Offset(acks.log_start[row]),
+            end: Offset(acks.end_offset[row]),
+            flushed_end: Offset(acks.flushed_offset[row]),
+            cleaned_to: Offset(acks.cleaned_to.get(handle).copied().unwrap_or(0)),
+        };
+        (*handle, offsets)
+    }))
 }
 
 pub(super) fn encode_acks(rows: impl Iterator<Item = (StreamHandle, LogOffsets)>) -> FollowerMessage {
@@ -179,6 +184,9 @@ pub(super) fn encode_acks(rows: impl Iterator<Item = (StreamHandle, LogOffsets)>
         acks.end_offset.push(ends.end.0);
         acks.flushed_offset.push(ends.flushed_end.0);
         acks.log_start.push(ends.log_start.0);
+        if ends.cleaned_to > ends.log_start {
+            acks.cleaned_to.insert(handle, ends.cleaned_to.0);
+        }
     }
     FollowerMessage::Acks(acks)
 }
@@ -194,7 +202,8 @@ pub(super) fn decode_watermarks(
     let columns = marks.handle.iter().zip(&marks.high_watermark).zip(&marks.log_start);
     Ok(columns.map(|((handle, high), start)| {
         let saved_start = decode_saved_start(marks.saved_starts.get(handle).copied());
-        (*handle, Watermarks { high_watermark: Offset(*high), log_start: Offset(*start), saved_start })
+        let all_cleaned_to = Offset(marks.all_cleaned_to.get(handle).copied().unwrap_or(0));
+        (*handle, Watermarks { high_watermark: Offset(*high), log_start: Offset(*start), saved_start, all_cleaned_to })
     }))
 }
 
@@ -203,6 +212,9 @@ pub(super) fn encode_watermarks(rows: impl Iterator<Item = (StreamHandle, Waterm
     for (handle, row) in rows {
         if let Some(start) = encode_saved_start(row.saved_start) {
             marks.saved_starts.insert(handle, start);
+        }
+        if row.all_cleaned_to > Offset(0) {
+            marks.all_cleaned_to.insert(handle, row.all_cleaned_to.0);
         }
         marks.handle.push(handle);
         marks.high_watermark.push(row.high_watermark.0);
@@ -232,6 +244,25 @@ fn decode_offset(number: i64) -> Result<Offset, MalformedFrame> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_row_keeps_its_compacted_offset() {
+        let cleaned = [Offset(0), Offset(6), Offset(0)];
+
+        let offsets = LogOffsets::new(Offset(4), Offset(9), Offset(8));
+        let rows: Vec<_> = (7..).zip(cleaned.map(|cleaned_to| LogOffsets { cleaned_to, ..offsets })).collect();
+        let FollowerMessage::Acks(frame) = encode_acks(rows.iter().copied()) else {
+            panic!("the frame should have acknowledgements");
+        };
+        assert_eq!(decode_acks(&frame).unwrap().collect::<Vec<_>>(), rows);
+
+        let marks = Watermarks::new(Offset(9), Offset(4));
+        let rows: Vec<_> = (7..).zip(cleaned.map(|all_cleaned_to| Watermarks { all_cleaned_to, ..marks })).collect();
+        let Some(LeaderMessage::Watermarks(frame)) = encode_watermarks(rows.iter().copied()).frame else {
+            panic!("the frame should have watermarks");
+        };
+        assert_eq!(decode_watermarks(&frame).unwrap().collect::<Vec<_>>(), rows);
+    }
 
     #[test]
     fn only_the_rows_that_had_a_saved_start_have_one_after_decoding() {

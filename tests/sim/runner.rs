@@ -610,7 +610,7 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::StaleLeaderOutOfRange
         | Mutant::RolledBackMoveDeleted
         | Mutant::TombstoneNotAwaited
-        | Mutant::CopiedHorizonKept
+        | Mutant::SlowCleanerIgnored
         | Mutant::StageAheadOfBroker
         | Mutant::RemovedLogGoesOn
         | Mutant::ReplacedCoordinatorAccepted

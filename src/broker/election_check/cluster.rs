@@ -433,7 +433,6 @@ impl Cluster {
             unclean_epoch: state.unclean_epoch,
             is_being_added: false,
             is_in_isr: state.isr.contains(position),
-            is_fully_replicated: state.isr.len() == REPLICAS,
         });
 
         let replica = &mut self.replicas[position];

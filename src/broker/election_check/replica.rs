@@ -23,7 +23,7 @@ impl Log {
     }
 
     pub fn offsets(&self) -> LogOffsets {
-        LogOffsets { log_start: Offset(0), end: self.end(), flushed_end: Offset(self.flushed as i64) }
+        LogOffsets::new(Offset(0), self.end(), Offset(self.flushed as i64))
     }
 
     /// Returns the end that the broker reports, which follows `end_with_epoch` of the real log.

@@ -622,7 +622,7 @@ impl LogDirs {
         Ok(())
     }
 
-    /// Durably lowers a partition's checkpointed offsets to `to`. Must be called before truncating the log to `to`.
+    /// Durably lowers a partition's recovery point and high watermark to `to`. Call this before truncating it there.
     pub fn lower_recovery_point(&self, partition: &Partition, to: Offset) -> Result<(), LogError> {
         if partition.has_epoch_from(to) {
             self.expect_missed_sync(partition);
@@ -636,7 +636,6 @@ impl LogDirs {
             }
             offsets.high_watermark = offsets.high_watermark.min(to);
             offsets.lower_recovery_point(to);
-            offsets.cleaned_to = offsets.cleaned_to.min(to);
         })
     }
 

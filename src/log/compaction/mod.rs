@@ -20,13 +20,16 @@
 //!
 //! Aborted records are removed, and offsets never change. Like Kafka, compaction retains:
 //! - the latest record of each key;
-//! - a tombstone until its delete horizon, which is written into the batch when the tombstone is first compacted;
+//! - a tombstone until its delete horizon, which compaction writes into the batch;
 //! - the last batch of every producer, as an empty batch if necessary;
 //! - a transaction marker while any record of the transaction remains, and then until its delete horizon.
 //!
 //! The last batch of a cleaned segment is also retained, so that the file itself shows its end offset. Unlike in Kafka,
-//! so is the last batch of each leader epoch, and tombstones and transaction markers are retained while any replica is
-//! out of sync. Also, each log sets its own delete horizons, and replaces those that it has copied.
+//! so is the last batch of each leader epoch.
+//!
+//! Kafka sets a delete horizon in the first pass over a batch. Here, the delete retention starts only after all
+//! replicas have finished that pass. Until then, a consumer can still read a deleted record from one of them, and it
+//! must get the tombstone from whichever replica serves it next.
 //!
 //! Compaction never touches uncommitted or unflushed records, or the active segment. It holds the log's mutex only for
 //! renames, and readers notice nothing except the removed records. It uses no memory maps and at most one thread per
@@ -103,10 +106,12 @@ pub(crate) struct CleanerInput {
     pub map_secret: [u64; 2],
     pub config: CleanerConfig,
     pub producers: BTreeMap<ProducerId, LastBatch>,
-    /// Whether every replica has copied the range being compacted. Until then, tombstones and transaction markers must
-    /// be kept. A replica that missed a tombstone would keep the deleted value, and one that missed a marker would
-    /// apply the producer's next marker to the wrong transaction.
-    pub is_fully_replicated: bool,
+    /// The offset up to which every replica has compacted its log. Later tombstones and transaction markers must be
+    /// kept. A replica or a consumer that missed a tombstone would keep the deleted value, and one that missed a marker
+    /// would apply the producer's next marker to the wrong transaction.
+    pub all_cleaned_to: Offset,
+    /// A time at which every replica had reached `all_cleaned_to`.
+    pub all_cleaned_at: WallMillis,
 }
 
 impl Log {
@@ -122,8 +127,7 @@ impl Log {
         // A power loss can still remove an unflushed record. If it had already superseded an older one, the key would
         // be left without any value.
         let bound = bound.min(self.recovery_point);
-        let first = self.segments.first().map_or(self.log_start, Segment::base);
-        let from = self.cleaned_to.clamp(first, self.log_end);
+        let from = self.first_dirty_offset();
         let mut dirty = DirtyRange { from, until: from, clean_bytes: 0, dirty_bytes: 0, is_overdue: false };
 
         // Progress is saved as a single offset, so the range ends at the first segment that is not eligible, even if
@@ -150,6 +154,11 @@ impl Log {
         Ok(dirty)
     }
 
+    fn first_dirty_offset(&self) -> Offset {
+        let first = self.segments.first().map_or(self.log_start, Segment::base);
+        self.cleaned_to.clamp(first, self.log_end)
+    }
+
     /// Returns the offset up to which the log has been compacted.
     pub(crate) fn cleaned_to(&self) -> Offset {
         self.cleaned_to
@@ -165,6 +174,11 @@ impl Log {
     pub(crate) fn set_cleaned_to(&mut self, offset: Offset) {
         self.cleaned_to = offset.min(self.log_end);
         self.cleaning_to = self.cleaned_to;
+    }
+
+    /// Makes the next pass scan the keys from `offset` again. Those records still count as possibly compacted.
+    pub(crate) fn mark_dirty_from(&mut self, offset: Offset) {
+        self.cleaned_to = self.cleaned_to.min(offset);
     }
 
     /// Treats all inactive segments as possibly compacted. Call this after opening a compacted topic's log, because the

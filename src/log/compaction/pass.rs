@@ -57,7 +57,8 @@ impl Log {
         self.check_usable()?;
 
         // The log may have been truncated since the range was chosen, and the active segment is never rewritten.
-        let dirty = DirtyRange { until: dirty.until.min(self.active_base()), ..*dirty };
+        let from = dirty.from.min(self.first_dirty_offset());
+        let dirty = DirtyRange { from, until: dirty.until.min(self.active_base()), ..*dirty };
 
         // The sources include the clean segments, because dirty records supersede theirs too. Segments past `until` are
         // left out, because they could be truncated during the pass.

@@ -20,6 +20,12 @@ use crate::record::{Batch, BatchHeader, DecodedBatch, RecordError};
 /// The number of bytes to buffer before writing to the cleaned segment.
 const WRITE_BUFFER_BYTES: usize = 1 << 20;
 
+/// The delete horizon of a batch whose delete retention has not started: the year 2200.
+///
+/// It replaces a copied horizon, whose flag must stay because it shows that the batch was rewritten. Record timestamps
+/// are relative to the horizon, and some Go clients cannot represent a distance of more than 292 years.
+const PENDING_HORIZON: WallMillis = WallMillis(7_258_118_400_000);
+
 pub(super) struct Rewrite {
     keys: KeyScan,
     /// The offset from which all records are copied unchanged.
@@ -34,6 +40,14 @@ pub(super) struct Rewrite {
     open_txns: BTreeSet<ProducerId>,
     /// The size after decompression of the records that the current step has filtered.
     expanded_bytes: u64,
+}
+
+/// A pass's decision on the tombstones or the transaction marker of a batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Expiry {
+    Unchanged,
+    SetHorizon(WallMillis),
+    Expired,
 }
 
 /// Consecutive source segments that are merged into one cleaned segment.
@@ -238,30 +252,40 @@ impl Rewrite {
         // Without its marker, a transaction's remaining batches would look open, or take the outcome of the producer's
         // next transaction.
         let has_records = self.open_txns.remove(&marker.header().producer_id);
-        let has_horizon = marker.header().delete_horizon().is_some();
-        if marker.header().count == 0 || (has_records && !has_horizon) {
-            return Ok((marker.header().count > 0).then(|| marker.clone()));
+        if marker.header().count == 0 {
+            return Ok(None);
         }
 
-        // A consumer may have read the transaction's records before they were removed, and still needs the outcome. So
-        // the first pass that finds the marker alone only sets its delete horizon. A copied one is set again in
-        // every pass that still finds records.
-        match self.own_horizon(marker.header()).filter(|_| !has_records) {
-            Some(horizon) if has_expired(horizon, input) => Ok(None),
-            Some(_) => Ok(Some(marker.clone())),
-            None => DecodedBatch::new(marker, MAX_STORED_EXPANDED_BYTES)?
-                .retain(Some(new_horizon(input)), |_| true)
-                .map(Some),
+        // A reader may have got the transaction's records just before the previous pass removed them, and still needs
+        // the outcome. So the delete retention starts with the first pass that finds the marker alone.
+        let retention_start = (!has_records).then_some(input.now);
+        match self.decide_expiry(marker.header(), retention_start, input) {
+            Expiry::Expired => Ok(None),
+            Expiry::Unchanged => Ok(Some(marker.clone())),
+            Expiry::SetHorizon(horizon) => {
+                DecodedBatch::new(marker, MAX_STORED_EXPANDED_BYTES)?.retain(Some(horizon), |_| true).map(Some)
+            }
         }
     }
 
-    /// Returns a batch's delete horizon, unless it may be copied. This log sets one when it first cleans a batch.
-    ///
-    /// A horizon from a leader or from another cluster runs from the time when that log removed the earlier records.
-    /// This log may still have them, and a consumer that has just read one must also get the batch that cancels it.
-    fn own_horizon(&self, header: &BatchHeader) -> Option<WallMillis> {
-        let is_clean = header.next_offset() <= self.keys.start();
-        header.delete_horizon().filter(|_| is_clean || Mutant::CopiedHorizonKept.is_enabled())
+    /// Decides what happens to the tombstones or the marker of a batch. If the batch has no delete horizon yet, its
+    /// delete retention begins at `retention_start`, provided that all replicas have compacted the batch.
+    fn decide_expiry(&self, header: &BatchHeader, retention_start: Option<WallMillis>, input: &CleanerInput) -> Expiry {
+        let horizon = header.delete_horizon().filter(|horizon| *horizon != PENDING_HORIZON);
+
+        // A horizon in the dirty range may have been copied, even from another cluster. It then does not account for
+        // this log, which may still have the records that the batch cancels.
+        if header.next_offset() > self.keys.start() {
+            return if horizon.is_some() { Expiry::SetHorizon(PENDING_HORIZON) } else { Expiry::Unchanged };
+        }
+
+        let is_clean_everywhere = header.next_offset() <= input.all_cleaned_to;
+        let Some(start) = retention_start.filter(|_| is_clean_everywhere) else { return Expiry::Unchanged };
+        let new_horizon = WallMillis(start.0.saturating_add(input.config.delete_retention_ms));
+        if horizon.unwrap_or(new_horizon) <= input.now {
+            return Expiry::Expired;
+        }
+        if horizon.is_some() { Expiry::Unchanged } else { Expiry::SetHorizon(new_horizon) }
     }
 
     fn filter_records(&mut self, batch: &Batch, input: &CleanerInput) -> Result<Option<Batch>, RecordError> {
@@ -283,12 +307,11 @@ impl Rewrite {
         // stays until its horizon, so that consumers that have read the old value also see the deletion.
         let unpacked = DecodedBatch::new(batch, MAX_STORED_EXPANDED_BYTES)?;
         self.expanded_bytes += unpacked.expanded_bytes();
-        let own_horizon = self.own_horizon(header);
-        let have_tombstones_expired = own_horizon.is_some_and(|horizon| has_expired(horizon, input));
+        let expiry = self.decide_expiry(header, Some(input.all_cleaned_at), input);
         let map = &self.keys.map;
         let should_keep = |offset: Offset, key: Option<&[u8]>, has_value: bool| {
             let is_latest = key.is_some_and(|key| map.get(key).is_none_or(|last| offset >= last));
-            offset >= self.end || is_latest && (has_value || !have_tombstones_expired)
+            offset >= self.end || is_latest && (has_value || expiry != Expiry::Expired)
         };
 
         let mut kept = 0;
@@ -299,25 +322,18 @@ impl Rewrite {
             tombstones += i32::from(is_kept && !record.has_value);
         })?;
 
-        // If the pass ends inside this batch, a later pass filters the rest and sets the delete horizon.
-        let needs_horizon = tombstones > 0 && own_horizon.is_none() && header.next_offset() <= self.end;
         if kept == 0 {
             return Ok(None);
         }
-        if kept == header.count && !needs_horizon {
+        let horizon = match expiry {
+            Expiry::SetHorizon(horizon) if tombstones > 0 => Some(horizon),
+            _ => None,
+        };
+        if kept == header.count && horizon.is_none() {
             return Ok(Some(batch.clone()));
         }
-        let horizon = needs_horizon.then(|| new_horizon(input));
         unpacked.retain(horizon, |record| should_keep(record.offset, record.key, record.has_value)).map(Some)
     }
-}
-
-/// Returns whether the tombstones or the transaction marker of a batch with this delete horizon may be removed.
-///
-/// Both cancel earlier records. A replica that is out of sync may have those records without the batch, and would keep
-/// serving them if it could no longer copy the batch.
-fn has_expired(delete_horizon: WallMillis, input: &CleanerInput) -> bool {
-    delete_horizon <= input.now && (input.is_fully_replicated || Mutant::TombstoneNotAwaited.is_enabled())
 }
 
 /// Returns whether the batch holds a transaction marker. Compaction can leave a control batch without its marker.
@@ -328,10 +344,6 @@ fn is_marker(header: &BatchHeader) -> bool {
 fn remove_cleaned(reader: &SourceReader, base: Offset) -> Result<(), LogError> {
     let cleaned = reader.dir.with_suffix(CLEANED);
     FileKind::SEGMENT.into_iter().try_for_each(|kind| cleaned.remove(base, kind))
-}
-
-fn new_horizon(input: &CleanerInput) -> WallMillis {
-    WallMillis(input.now.0.saturating_add(input.config.delete_retention_ms))
 }
 
 /// Returns whether this is its producer's last batch, which must be kept to preserve the sequence number.

@@ -1,6 +1,7 @@
 //! Tests which records compaction retains, and that a crash during compaction loses none of them.
 
 mod merging;
+mod truncation;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -40,7 +41,9 @@ struct TestLog {
     now: WallMillis,
     max_map_bytes: usize,
     producers: BTreeMap<ProducerId, LastBatch>,
-    is_fully_replicated: bool,
+    /// The offset up to which the other replicas have compacted their logs.
+    others_cleaned_to: Offset,
+    all_cleaned_at: WallMillis,
 }
 
 /// A record read back from the log, as (offset, key, value).
@@ -53,7 +56,16 @@ impl TestLog {
         let log = Log::create(Arc::new(disk.clone()), Path::new(DIR), &manifest, OPTIONS, WallMillis(0))
             .expect("create failed");
         let (owner, now, producers) = (TxnTracker::default(), WallMillis(1_000_000), BTreeMap::new());
-        Self { disk, log, owner, now, max_map_bytes: 1 << 20, producers, is_fully_replicated: true }
+        Self {
+            disk,
+            log,
+            owner,
+            now,
+            max_map_bytes: 1 << 20,
+            producers,
+            others_cleaned_to: Offset(i64::MAX),
+            all_cleaned_at: now,
+        }
     }
 
     fn append(&mut self, batch: Batch) -> Offset {
@@ -107,14 +119,15 @@ impl TestLog {
     }
 
     fn input(&self) -> CleanerInput {
-        let Self { now, max_map_bytes, is_fully_replicated, .. } = *self;
+        let Self { now, max_map_bytes, all_cleaned_at, .. } = *self;
         CleanerInput {
             now,
             max_map_bytes,
             map_secret: [1, 2],
             config: CONFIG,
             producers: self.producers.clone(),
-            is_fully_replicated,
+            all_cleaned_to: self.log.cleaned_to().min(self.others_cleaned_to),
+            all_cleaned_at,
         }
     }
 
@@ -124,7 +137,11 @@ impl TestLog {
 
     fn compact_below(&mut self, bound: Offset) -> Result<(), LogError> {
         let dirty = self.log.dirty_range(&CONFIG, bound, self.now)?;
-        let mut compaction = self.log.begin_compaction(&dirty, self.input())?;
+        self.compact_range(&dirty)
+    }
+
+    fn compact_range(&mut self, dirty: &DirtyRange) -> Result<(), LogError> {
+        let mut compaction = self.log.begin_compaction(dirty, self.input())?;
         loop {
             match compaction.step()? {
                 CompactionStep::More { .. } => {}
@@ -135,6 +152,7 @@ impl TestLog {
                 }
                 CompactionStep::Done { cleaned_to } => {
                     self.log.finish_compaction(&compaction, cleaned_to);
+                    self.all_cleaned_at = self.now;
                     return Ok(());
                 }
             }
@@ -335,8 +353,11 @@ fn tombstone_is_removed_after_its_delete_horizon() {
     test.compact().expect("compaction failed");
     let with_tombstone = [entry(1, "b", Some("1")), entry(2, "a", None), entry(3, "end", Some("1"))];
     assert_eq!(test.records(), with_tombstone);
-    let horizons: Vec<_> = test.batches().iter().map(|batch| batch.header().delete_horizon()).collect();
-    assert_eq!(horizons, [None, Some(WallMillis(1_001_000)), None]);
+    let horizons = |test: &mut TestLog| {
+        let batches = test.batches();
+        batches.iter().filter_map(|batch| batch.header().delete_horizon()).collect::<Vec<_>>()
+    };
+    assert_eq!(horizons(&mut test), [], "the first pass cannot know when it will end");
 
     test.now = WallMillis(1_000_999);
     let recompact = |test: &mut TestLog| {
@@ -346,6 +367,7 @@ fn tombstone_is_removed_after_its_delete_horizon() {
         test.records().into_iter().filter(|(_, key, _)| key != "end").collect::<Vec<_>>()
     };
     assert_eq!(recompact(&mut test), with_tombstone[..2], "the delete horizon has not passed yet");
+    assert_eq!(horizons(&mut test), [WallMillis(1_001_000)], "the retention starts at the end of the first pass");
     test.now = WallMillis(1_001_000);
     assert_eq!(recompact(&mut test), with_tombstone[..1]);
 }
@@ -373,6 +395,7 @@ fn a_copied_delete_horizon_starts_again_when_this_log_removes_the_earlier_record
     assert_eq!(compact_after(0, "other"), [true, true]);
     assert_eq!(compact_after(999, "other"), [true, true]);
     assert_eq!(compact_after(1, "replaced"), [false, true], "this pass removes the transaction's record");
+    assert_eq!(compact_after(1_000, "other"), [false, true], "this pass finds the marker alone");
     assert_eq!(compact_after(999, "other"), [false, true]);
     assert_eq!(compact_after(1, "other"), [false, false]);
 }
@@ -481,12 +504,12 @@ fn a_truncation_does_not_reopen_a_transaction_whose_marker_was_compacted() {
 }
 
 #[test]
-fn a_marker_stays_until_every_replica_has_copied_it() {
+fn a_marker_stays_until_every_replica_has_compacted_it() {
     let mut test = TestLog::new();
     test.put_transactional("key", "aborted");
     test.end_transaction(TxnOutcome::Abort);
-    for (is_fully_replicated, expected) in [(false, 1), (true, 0)] {
-        test.is_fully_replicated = is_fully_replicated;
+    for (others_cleaned_to, expected) in [(1, 1), (2, 0)] {
+        test.others_cleaned_to = Offset(others_cleaned_to);
         test.compact_past_delete_retention();
         assert_eq!(test.batches().iter().filter_map(EndTxnMarker::from_batch).count(), expected);
         assert_eq!(test.latest_values().get("key"), None, "the aborted record is removed either way");
@@ -494,12 +517,12 @@ fn a_marker_stays_until_every_replica_has_copied_it() {
 }
 
 #[test]
-fn a_tombstone_stays_until_every_replica_has_copied_it() {
+fn a_tombstone_stays_until_every_replica_has_compacted_it() {
     let mut test = TestLog::new();
     test.put("key", Some("deleted"));
     test.put("key", None);
-    for (is_fully_replicated, expected) in [(false, vec![None]), (true, vec![])] {
-        test.is_fully_replicated = is_fully_replicated;
+    for (others_cleaned_to, expected) in [(1, vec![None]), (2, vec![])] {
+        test.others_cleaned_to = Offset(others_cleaned_to);
         test.compact_past_delete_retention();
         let values = test.records().into_iter().filter(|(_, key, _)| key == "key").map(|(.., value)| value);
         assert_eq!(values.collect::<Vec<_>>(), expected);
@@ -653,41 +676,6 @@ fn staged_swap_is_dropped_if_cancelled_or_the_log_changes() {
     drop(cleaned);
     test.reopen(LastShutdown::Crash);
     assert_eq!(test.records(), [entry(0, "k", Some("0")), entry(1, "k", Some("1"))]);
-}
-
-/// If the log is truncated during a compaction pass, the offsets that the pass scanned must be compacted again.
-#[test]
-fn truncation_during_a_pass_discards_its_progress() {
-    for swaps_before in 0..3 {
-        let mut test = TestLog::new();
-        test.put_numbers(40, |number| format!("k{}", number % 30));
-        test.close_segment();
-        test.put("end", Some("not committed"));
-        let dirty = test.log.dirty_range(&CONFIG, Offset(40), test.now).expect("dirty_range failed");
-        let mut pass = test.log.begin_compaction(&dirty, test.input()).expect("compaction failed");
-        let mut swaps = 0;
-        loop {
-            if swaps == swaps_before {
-                test.log.truncate_to(Offset(40)).expect("truncation failed");
-            }
-            match pass.step().expect("step failed") {
-                CompactionStep::More { .. } => {}
-                CompactionStep::Swap(cleaned) => {
-                    if !swap(&mut test.log, cleaned).expect("swap failed") {
-                        break;
-                    }
-                    swaps += 1;
-                }
-                CompactionStep::Done { cleaned_to } => {
-                    assert!(!test.log.finish_compaction(&pass, cleaned_to));
-                    break;
-                }
-            }
-        }
-        assert_eq!(test.log.cleaned_to(), Offset(0), "after {swaps_before} swaps");
-        test.compact().expect("compaction failed");
-        assert_eq!((test.log.cleaned_to(), test.records().len()), (Offset(40), 30));
-    }
 }
 
 /// Simulates a crash at each disk call of a compaction pass, with and without torn writes and power loss.

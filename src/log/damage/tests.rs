@@ -63,7 +63,8 @@ fn begin_compaction(log: &mut Log) -> Compaction {
         map_secret: [1, 2],
         config: CONFIG,
         producers,
-        is_fully_replicated: true,
+        all_cleaned_to: Offset(i64::MAX),
+        all_cleaned_at: WallMillis(0),
     };
     log.begin_compaction(&dirty, input).unwrap()
 }

@@ -206,7 +206,8 @@ impl Workload {
             map_secret: [1, 2],
             config,
             producers,
-            is_fully_replicated: true,
+            all_cleaned_to: Offset(i64::MAX),
+            all_cleaned_at: WallMillis(0),
         };
         // Only committed records are compacted, so the workload must never truncate below this offset.
         self.cleaned_to = self.cleaned_to.max(dirty.until);

@@ -45,7 +45,8 @@ fn compact(log: &mut Log) {
         map_secret: [1, 2],
         config: CONFIG,
         producers,
-        is_fully_replicated: true,
+        all_cleaned_to: log.cleaned_to(),
+        all_cleaned_at: WallMillis(0),
     };
     let mut pass = log.begin_compaction(&dirty, input).expect("compaction failed");
     loop {

@@ -359,6 +359,10 @@ impl PartitionInner {
                 self.on_high_watermark(committed, effects);
                 self.notify_followers(partition, effects);
             }
+            LeaderEffect::AllCleanedTo(_) => {
+                self.maintenance.all_cleaned_at = partition.context.now();
+                self.notify_followers(partition, effects);
+            }
             LeaderEffect::ProposeIsr(proposal) => {
                 effects.push(PartitionEffect::Propose(Arc::clone(partition), proposal));
             }
@@ -423,6 +427,7 @@ impl PartitionInner {
                     self.request_maintenance(partition, effects);
                 }
             }
+            FollowerEffect::AllCleanedTo(_) => self.maintenance.all_cleaned_at = partition.context.now(),
             FollowerEffect::SaveStart(start) => self.saved_start = self.saved_start.merge(start),
             FollowerEffect::Fault(fault) => effects.push(PartitionEffect::Fault(Arc::clone(partition), fault)),
         }

@@ -29,8 +29,8 @@ const FLUSH_RETRY: Duration = Duration::from_secs(1);
 impl Partition {
     /// Executes a [`PartitionEffect::Truncate`] unless it is already done or the epoch has changed. Blocks on disk I/O.
     ///
-    /// `lower_checkpoint` must durably lower the checkpointed offsets to its argument. Otherwise, a crash could leave
-    /// the recovery point beyond the end of the log. It is called without the partition lock.
+    /// `lower_checkpoint` must durably lower the saved recovery point to its argument. Otherwise, a crash could leave
+    /// that point beyond the end of the log. It is called without the partition lock.
     pub fn truncate(
         self: &Arc<Self>,
         to: Offset,

@@ -181,12 +181,12 @@ impl Harness {
             "replica" => self.replica(args),
             "lead" => self.lead(args),
             "append" | "flush" | "open" | "ack" | "close" | "tick" | "metadata" | "broker" | "policy" | "outcome"
-            | "log_start" => self.leader_event(args),
+            | "log_start" | "clean" => self.leader_event(args),
             "may_append" | "latest" | "low_watermark" | "isr" | "isolated" | "may_throttle" | "resign" => {
                 self.leader_query(args)
             }
             "follow" | "detach" | "connect" | "opened" | "data" | "flushed" | "watermarks" | "moved_start"
-            | "closed" | "truncated" | "restarted" | "rebuild" => self.follower_event(args),
+            | "closed" | "truncated" | "restarted" | "rebuild" | "cleaned" | "all_cleaned" => self.follower_event(args),
             "producers" | "produce" | "replicate" | "marker" | "offsets" | "truncate" | "expire" | "restart"
             | "snapshot" | "committed" | "stable" => self.producer_event(args),
             _ => self.waiter_event(args),
@@ -212,7 +212,7 @@ impl Harness {
         self.epochs.log_end = Offset(end);
         self.epochs.compacted_to = Offset(args.value_or("compacted", 0));
         let flushed_end = Offset(args.value_or("flushed", end));
-        let log = LogOffsets { log_start: Offset(args.value_or("start", 0)), end: Offset(end), flushed_end };
+        let log = LogOffsets::new(Offset(args.value_or("start", 0)), Offset(end), flushed_end);
         self.leader = None;
         self.follower = Some(Follower::new(log, Offset(args.value_or("hw", 0))));
     }
@@ -265,6 +265,7 @@ impl Harness {
             }
             "flush" => leader.on_flushed(Offset(args.position(1)), now, &mut effects),
             "log_start" => leader.on_log_start(Offset(args.position(1))),
+            "clean" => leader.on_cleaned(Offset(args.position(1)), &mut effects),
             "tick" => leader.tick(now, &mut effects),
             "close" => leader.on_stream_closed(StreamId(args.position(1) as u64), now, &mut effects),
             "ack" => leader.on_ack(NodeId((args.position(1) / 10) as i32), &ack(args), now, &mut effects),
@@ -337,6 +338,7 @@ impl Harness {
         for effect in effects {
             let text = match effect {
                 LeaderEffect::HighWatermark(offset) => format!("high watermark {offset}"),
+                LeaderEffect::AllCleanedTo(offset) => format!("all cleaned to {offset}"),
                 LeaderEffect::WakeAt(at) => format!("wake at {}", at.0),
                 LeaderEffect::RejectStream(stream) => format!("reject stream {}", stream.0),
                 LeaderEffect::ProposeIsr(proposal) => {
@@ -360,14 +362,12 @@ impl Harness {
                 let leader_epoch = LeaderEpoch(args.value_or("epoch", 1) as i32);
                 let leader = NodeId(args.position(1) as i32);
                 let unclean_epoch = args.value("unclean").map(|epoch| LeaderEpoch(epoch as i32));
-                let (is_being_added, is_fully_replicated) = (false, false);
                 let leadership = Leadership {
                     leader,
                     leader_epoch,
                     unclean_epoch,
-                    is_being_added,
+                    is_being_added: false,
                     is_in_isr: args.has("in_isr"),
-                    is_fully_replicated,
                 };
                 follower.follow(leadership, &mut effects);
             }
@@ -402,6 +402,8 @@ impl Harness {
                 }
             }
             "flushed" => follower.on_flushed(Offset(args.position(1)), &mut effects),
+            "cleaned" => follower.on_cleaned(Offset(args.position(1)), &mut effects),
+            "all_cleaned" => self.output.push(follower.all_cleaned_to().to_string()),
             "watermarks" => follower.on_watermarks(stream(), watermarks(args), &mut effects),
             "moved_start" => follower.on_log_start(Offset(args.position(1)), &mut effects),
             "closed" => follower.on_stream_closed(stream(), &mut effects),
@@ -540,15 +542,18 @@ fn policy(args: &Args<'_>) -> IsrPolicy {
 }
 
 fn watermarks(args: &Args<'_>) -> Watermarks {
-    Watermarks::new(Offset(args.value_or("hw", 0)), Offset(args.value_or("start", 0)))
+    let marks = Watermarks::new(Offset(args.value_or("hw", 0)), Offset(args.value_or("start", 0)));
+    Watermarks { all_cleaned_to: Offset(args.value_or("all_cleaned", 0)), ..marks }
 }
 
-/// Parses `ack <stream> <end> [flushed=<end>] [start=0]`. Stream 21 belongs to broker 2.
+/// Parses `ack <stream> <end> [flushed=<end>] [start=0] [cleaned=0]`. Stream 21 belongs to broker 2.
 fn ack(args: &Args<'_>) -> Ack {
     let end = args.position(2);
     let log_start = Offset(args.value_or("start", 0));
     let flushed_end = Offset(args.value_or("flushed", end));
-    Ack { stream: StreamId(args.position(1) as u64), offsets: LogOffsets { log_start, end: Offset(end), flushed_end } }
+    let offsets =
+        LogOffsets { log_start, end: Offset(end), flushed_end, cleaned_to: Offset(args.value_or("cleaned", 0)) };
+    Ack { stream: StreamId(args.position(1) as u64), offsets }
 }
 
 /// `open <broker> stream=21 end=10 [last=1] [epoch=the leader's] [broker=100 + id] [start=0] [rebuilding] [unverified]
@@ -620,11 +625,13 @@ fn follower_text(effect: &FollowerEffect) -> String {
         FollowerEffect::RestartAt { log_start } => format!("restart at {log_start}"),
         FollowerEffect::HighWatermark(offset) => format!("high watermark {offset}"),
         FollowerEffect::LogStart(offset) => format!("log start {offset}"),
+        FollowerEffect::AllCleanedTo(offset) => format!("all cleaned to {offset}"),
         FollowerEffect::SaveStart(start) => format!("save start {}", start.offset),
         FollowerEffect::Fault(fault) => format!("fault: {fault}"),
         FollowerEffect::Ack(ack) => {
-            let LogOffsets { log_start, end, flushed_end } = ack.offsets;
-            format!("ack {} end={end} flushed={flushed_end} start={log_start}", ack.stream.0)
+            let LogOffsets { log_start, end, flushed_end, cleaned_to } = ack.offsets;
+            let cleaned = if cleaned_to > Offset(0) { format!(" cleaned={cleaned_to}") } else { String::new() };
+            format!("ack {} end={end} flushed={flushed_end} start={log_start}{cleaned}", ack.stream.0)
         }
     }
 }

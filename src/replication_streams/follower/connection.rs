@@ -248,6 +248,7 @@ fn append_records(stream: StreamId, partition: &Arc<Partition>, data: proto::Dat
         high_watermark: Offset(data.high_watermark),
         log_start: Offset(data.log_start),
         saved_start: frames::decode_saved_start(data.saved_start),
+        all_cleaned_to: Offset(data.all_cleaned_to),
     };
     let batches = parse_batches(data.records, leader_epoch)?;
     let data = DataHeader { stream, leader_epoch, base_offset: Offset(data.base_offset) };

@@ -136,14 +136,19 @@ mod tests {
         let (outbox, stream) = (Outbox::new(proto::Hello::default()), StreamId(1));
         outbox.open(stream, 7, FollowerMessage::Open(proto::Open::default()));
         for (end, flushed_end) in [(20, 20), (20, 10)].map(|(end, flushed)| (Offset(end), Offset(flushed))) {
-            outbox.acknowledge(&Ack { stream, offsets: LogOffsets { log_start: Offset(0), end, flushed_end } });
+            outbox.acknowledge(&Ack { stream, offsets: LogOffsets::new(Offset(0), end, flushed_end) });
         }
         let mut last = None;
         for _ in 0..3 {
             last = outbox.next().await.and_then(|frame| frame.frame);
         }
-        let expected =
-            proto::Acks { handle: vec![7], end_offset: vec![20], flushed_offset: vec![20], log_start: vec![0] };
+        let expected = proto::Acks {
+            handle: vec![7],
+            end_offset: vec![20],
+            flushed_offset: vec![20],
+            log_start: vec![0],
+            ..Default::default()
+        };
         assert_eq!(last, Some(FollowerMessage::Acks(expected)));
     }
 }

@@ -332,6 +332,7 @@ impl FrameSender {
             high_watermark: header.marks.high_watermark.0,
             log_start: header.marks.log_start.0,
             saved_start: frames::encode_saved_start(header.marks.saved_start),
+            all_cleaned_to: header.marks.all_cleaned_to.0,
             records: Bytes::new(),
             extra_credit,
         };

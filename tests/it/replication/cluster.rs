@@ -249,7 +249,6 @@ impl Cluster {
                 unclean_epoch: None,
                 is_being_added: false,
                 is_in_isr: true,
-                is_fully_replicated: true,
             })
         };
         self.brokers[&id].partition(index).apply_role(&target_role).unwrap();
@@ -318,18 +317,8 @@ impl Broker {
         self.partition(index).produce(vec![batch], Acks::Leader).unwrap();
     }
 
-    /// Runs one compaction pass on a partition. Panics if the partition has no records that are ready for compaction.
     pub fn compact(&self, index: i32) {
-        let partition = self.partition(index);
-        let dirty = partition.dirty_range().unwrap().expect("the log has no dirty range");
-        let mut pass = partition.begin_compaction(&dirty, 1 << 20).unwrap().unwrap();
-        loop {
-            match pass.step().unwrap() {
-                CompactionStep::More { .. } => {}
-                CompactionStep::Swap(cleaned) => partition.swap_segments(*cleaned).unwrap().unwrap().run().unwrap(),
-                CompactionStep::Done { cleaned_to } => return partition.finish_compaction(&pass, cleaned_to),
-            }
-        }
+        compact(&self.partition(index));
     }
 
     /// Appends a batch, and waits until it is committed.
@@ -454,6 +443,19 @@ impl BrokerParts {
         let waiting = std::mem::take(&mut *self.queued_flushes.lock().unwrap());
         waiting.iter().for_each(flush);
         waiting.len()
+    }
+}
+
+/// Runs one compaction pass on a partition. Panics if the partition has no records that are ready for compaction.
+pub fn compact(partition: &Arc<Partition>) {
+    let dirty = partition.dirty_range().unwrap().expect("the log has no dirty range");
+    let mut pass = partition.begin_compaction(&dirty, 1 << 20).unwrap().unwrap();
+    loop {
+        match pass.step().unwrap() {
+            CompactionStep::More { .. } => {}
+            CompactionStep::Swap(cleaned) => partition.swap_segments(*cleaned).unwrap().unwrap().run().unwrap(),
+            CompactionStep::Done { cleaned_to } => return partition.finish_compaction(&pass, cleaned_to),
+        }
     }
 }
 

@@ -1,5 +1,7 @@
 //! Tests of a broker's log directories: partition placement, checkpoints, and failed or full disks.
 
+mod compacted;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -513,59 +515,6 @@ fn an_unclean_election_lowers_the_checkpointed_high_watermark() {
     assert_eq!(dirs.saved().high_watermark, 1);
 }
 
-/// After an unclean election, a follower must copy a compacted log again instead of truncating it. Truncation could
-/// remove a key's newest record after compaction has removed the older ones, which would lose the key.
-#[test]
-fn a_compacted_log_is_recopied_after_an_unclean_election_even_if_reopened() {
-    check_recopy(|node, partition| node.log_dirs.reset_log_start(partition, Offset(0)));
-    check_recopy(|node, _| node.log_dirs.checkpoint_all(0)); // a periodic checkpoint can precede that of the reset
-}
-
-fn check_recopy(write_checkpoint: impl Fn(&Node, &Partition) -> Result<(), LogError>) {
-    let dirs = TestDirs::new();
-    let mut settings = settings();
-    settings.log.segment_bytes = 100; // one batch per segment
-    settings.cleanup.compact =
-        Some(CleanerConfig { min_dirty_ppm: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 0 });
-    let node = dirs.start(1);
-    let partition = node.replica(TOPIC);
-    partition.configure(settings, &TargetRole::Wait).unwrap();
-    lead_and_append(&partition, 0, 4);
-    flush(&partition);
-    node.checkpoint();
-
-    // The checkpoint does not say how far an interrupted pass got, so every closed segment counts as compacted.
-    let scope = ConfigScope::Topic(TOPIC);
-    let compact = MetadataRecord::ConfigSet { scope, key: "cleanup.policy".into(), value: "compact".into() };
-    let image = with_records(&image_of(TOPIC, NAME, leaderless()), &[compact]);
-    for (offset, is_recopied) in [(2, true), (3, false)] {
-        let node = dirs.setup.start(dohle::host::world(), &image);
-        diverge_at(&node.replica(TOPIC), Offset(offset));
-        let effects = take_effects(&node);
-        let starts_over = effects.iter().any(|effect| matches!(effect, PartitionEffect::ResetLog(..)));
-        let truncates = effects.iter().any(|effect| matches!(effect, PartitionEffect::Truncate(..)));
-        assert_eq!(
-            (starts_over, truncates),
-            (is_recopied, !is_recopied),
-            "truncation to {offset}; compaction may have reached 3"
-        );
-    }
-
-    // The replica may be in the ELR, so no election may trust its log from the start of the reset, even after a crash.
-    let node = dirs.setup.start(dohle::host::world(), &image);
-    let partition = node.replica(TOPIC);
-    diverge_at(&partition, Offset(2));
-    assert_ne!(node.log_dirs.state_of(&partition), LogState::Missing, "the reset can still be cancelled");
-    let checkpoint = || -> Result<(), PartitionError> {
-        assert_eq!(node.log_dirs.state_of(&partition), LogState::Missing);
-        Ok(write_checkpoint(&node, &partition)?)
-    };
-    partition.reset_log(Offset(0), LeaderEpoch(1), checkpoint).unwrap();
-    assert_eq!((partition.log_ends().end, node.log_dirs.state_of(&partition)), (Offset(0), LogState::Missing));
-    let node = dirs.setup.start(dohle::host::world(), &image);
-    assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Missing);
-}
-
 #[test]
 fn each_new_segment_has_a_producer_snapshot_at_its_base_offset() {
     let dirs = TestDirs::new();
@@ -601,14 +550,7 @@ fn a_follower_flushes_while_a_reassignment_adds_it() {
 
 /// Returns the leadership of another node, whose ISR does not include this replica.
 fn leadership(leader_epoch: LeaderEpoch) -> Leadership {
-    Leadership {
-        leader: OTHER,
-        leader_epoch,
-        unclean_epoch: None,
-        is_being_added: false,
-        is_in_isr: false,
-        is_fully_replicated: false,
-    }
+    Leadership { leader: OTHER, leader_epoch, unclean_epoch: None, is_being_added: false, is_in_isr: false }
 }
 
 /// Makes a partition follow a leader that was elected uncleanly in epoch 1, and whose log diverges at `end`.

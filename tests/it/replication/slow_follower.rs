@@ -94,7 +94,13 @@ fn a_backlog_does_not_delay_the_high_watermark_of_another_partition() {
         let mut follower = TestFollower::connect(&cluster, u32::MAX).await;
         follower.open(quiet).await;
         follower.open(busy).await;
-        let acks = proto::Acks { handle: vec![0], end_offset: vec![1], flushed_offset: vec![0], log_start: vec![0] };
+        let acks = proto::Acks {
+            handle: vec![0],
+            end_offset: vec![1],
+            flushed_offset: vec![0],
+            log_start: vec![0],
+            ..Default::default()
+        };
         follower.sender.try_send(FollowerMessage::Acks(acks)).unwrap();
         let mut pace = interval(Duration::from_millis(50));
         loop {

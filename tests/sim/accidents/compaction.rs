@@ -1,4 +1,4 @@
-//! Scenarios in which the cleaner works on a topic while one of its replicas is away, or while it is deleted.
+//! Scenarios in which the cleaner works on a topic while one of its replicas is away or slow, or while it is deleted.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -8,8 +8,7 @@ use bytes::Bytes;
 use dohle::base::ids::{Offset, PartitionIndex};
 use dohle::client::{Consumer, Producer, ProducerOptions, TopicPartition};
 use dohle::controller::{
-    AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget, CreateTopics, DeleteTopics, ElectLeaders,
-    ElectionKind, NewTopic, TopicNameOrId,
+    Command, ConfigTarget, CreateTopics, DeleteTopics, ElectLeaders, ElectionKind, NewTopic, TopicNameOrId,
 };
 use dohle::kafka_wire::Text;
 use dohle::metadata::Image;
@@ -20,16 +19,19 @@ use crate::hosts::node_at;
 
 const USERS: &str = "users";
 const PARTITION: PartitionIndex = PartitionIndex(0);
-const DELETED_KEY: &str = "deleted";
+const DELETED_KEY: &str = "the-deleted-key";
 const DIRTY_RATIO: &str = "0.01";
 const DELETE_RETENTION: Duration = Duration::from_secs(5);
 
 /// Longer than the cleaner sleeps between two runs, and shorter than `DELETE_RETENTION`.
 const CLEANER_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Longer than a throttled cleaner pauses between two steps.
+const THROTTLE_PAUSE_SECONDS: u32 = 70;
+
 /// A replica has a key, and is down when the key is deleted. It must still find the tombstone when it returns, because
 /// it would otherwise serve the key for ever. A consumer that reads the value from it must find the tombstone too,
-/// although the replica compacts its log in between, and the delete horizon that it has copied has passed.
+/// although the replica compacts its log in between.
 pub fn key_is_deleted_while_a_replica_is_away(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.extra_flags = "--set log.cleaner.backoff.ms=200".into();
     start_and_fill(cluster, 3)?;
@@ -40,12 +42,8 @@ pub fn key_is_deleted_while_a_replica_is_away(cluster: &mut TestCluster<'_>) -> 
     cluster.hosts.kill(absent);
     cluster.wait_for("the replica is fenced", |image| !image.nodes().is_active(node_at(absent)))?;
 
-    // Each record closes a segment. The cleaner needs one run to date a tombstone, and another to remove it.
-    let mut last = write(cluster, DELETED_KEY, None)?;
-    for _ in 0..4 {
-        cluster.hosts.advance(DELETE_RETENTION + CLEANER_INTERVAL)?;
-        last = write(cluster, "other", Some("value"))?;
-    }
+    write(cluster, DELETED_KEY, None)?;
+    let last = compact_past_delete_retention(cluster)?;
 
     // No log exceeds this ratio, so the replica keeps the value until the consumer has read it.
     set_dirty_ratio(cluster, "1")?;
@@ -64,9 +62,80 @@ pub fn key_is_deleted_while_a_replica_is_away(cluster: &mut TestCluster<'_>) -> 
     if !read_deleted_key(cluster, first..=first)?.is_empty() {
         return Err("a replica serves a key that was deleted while it was away".to_owned());
     }
-    match read_deleted_key(cluster, first.plus(1)..=last)?[..] {
+    expect_tombstone(cluster, first.plus(1)..=last)
+}
+
+/// A consumer reads a deleted value from a leader whose cleaner is slow, and continues on a replica that compacted its
+/// log long ago. That replica must still have the tombstone.
+pub fn consumer_leaves_a_replica_that_compacts_slowly(cluster: &mut TestCluster<'_>) -> Outcome {
+    let (slow, offsets) = read_deleted_value_from_slow_leader(cluster)?;
+    cluster.hosts.kill(slow);
+    expect_tombstone(cluster, offsets.start().plus(1)..=*offsets.end())?;
+
+    set_cleaner_rate(cluster, slow, "1e9")?;
+    cluster.start(slow);
+    cluster.wait_until_healthy()?;
+    expect_removal_everywhere(cluster)
+}
+
+/// A pass takes longer than `delete.retention.ms`, and the next ones follow at once. A consumer that has read a value
+/// just before the slow pass removed it must still find the tombstone.
+pub fn compaction_outlasts_the_delete_retention(cluster: &mut TestCluster<'_>) -> Outcome {
+    let (slow, offsets) = read_deleted_value_from_slow_leader(cluster)?;
+    let first = *offsets.start();
+    set_cleaner_rate(cluster, slow, "1e9")?;
+    for _ in 0..THROTTLE_PAUSE_SECONDS {
+        cluster.hosts.advance(Duration::from_secs(1))?;
+        if read_deleted_key(cluster, first..=first)?.is_empty() {
+            let last = write(cluster, "other", Some("value"))?;
+            cluster.hosts.advance(CLEANER_INTERVAL)?;
+            expect_tombstone(cluster, first.plus(1)..=last)?;
+            return expect_removal_everywhere(cluster);
+        }
+    }
+    Err("the slow pass did not finish".to_owned())
+}
+
+/// Deletes a key, and lets every replica but the leader compact its log. Returns the leader and the written offsets.
+fn read_deleted_value_from_slow_leader(cluster: &mut TestCluster<'_>) -> Outcome<(usize, RangeInclusive<Offset>)> {
+    cluster.extra_flags = "--set log.cleaner.backoff.ms=200".into();
+    start_and_fill(cluster, 3)?;
+    let slow = cluster.random_below(VOTERS);
+    set_cleaner_rate(cluster, slow, "1")?;
+    create_compacted_topic(cluster, slow, VOTERS, ("segment.ms", "1000"))?;
+    let first = write(cluster, DELETED_KEY, Some("value"))?;
+    write(cluster, DELETED_KEY, None)?;
+    let last = compact_past_delete_retention(cluster)?;
+    if read_deleted_key(cluster, first..=first)?.is_empty() {
+        return Err("the slow replica has compacted its log before the consumer began".to_owned());
+    }
+    Ok((slow, first..=last))
+}
+
+/// Gives the cleaners enough passes and time to remove a tombstone. Returns the offset of the last record.
+fn compact_past_delete_retention(cluster: &mut TestCluster<'_>) -> Outcome<Offset> {
+    let mut last = Offset(0);
+    for _ in 0..4 {
+        // Each record closes a segment, which starts a pass.
+        cluster.hosts.advance(DELETE_RETENTION + CLEANER_INTERVAL)?;
+        last = write(cluster, "other", Some("value"))?;
+    }
+    Ok(last)
+}
+
+fn expect_tombstone(cluster: &mut TestCluster<'_>, offsets: RangeInclusive<Offset>) -> Outcome {
+    match read_deleted_key(cluster, offsets)?[..] {
         [None] => Ok(()),
         _ => Err("a consumer has read a value, but not the tombstone that deletes it".to_owned()),
+    }
+}
+
+/// Checks that the leader and its followers remove the tombstone, now that they all compact their logs.
+fn expect_removal_everywhere(cluster: &mut TestCluster<'_>) -> Outcome {
+    compact_past_delete_retention(cluster)?;
+    match cluster.is_on_disk(DELETED_KEY.as_bytes()) {
+        true => Err("a tombstone remains although every replica has compacted its log".to_owned()),
+        false => Ok(()),
     }
 }
 
@@ -136,9 +205,11 @@ fn create_compacted_topic(
 }
 
 fn set_dirty_ratio(cluster: &mut TestCluster<'_>, ratio: &str) -> Outcome {
-    let operations = vec![("min.cleanable.dirty.ratio".to_owned(), ConfigOperation::Set(ratio.to_owned()))];
-    let change = ConfigAlteration { target: ConfigTarget::Topic(USERS.to_owned()), operations, replace_all: false };
-    cluster.submit(Command::AlterConfigs(AlterConfigs { resources: vec![change] }))
+    cluster.set_config(ConfigTarget::Topic(USERS.to_owned()), "min.cleanable.dirty.ratio", ratio)
+}
+
+fn set_cleaner_rate(cluster: &mut TestCluster<'_>, node: usize, bytes_per_second: &str) -> Outcome {
+    cluster.set_config(ConfigTarget::Node(node_at(node)), "log.cleaner.io.max.bytes.per.second", bytes_per_second)
 }
 
 fn write(cluster: &mut TestCluster<'_>, key: &str, value: Option<&str>) -> Outcome<Offset> {

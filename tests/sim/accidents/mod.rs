@@ -18,9 +18,8 @@ use std::time::Duration;
 use dohle::base::ids::{NodeId, PartitionIndex, TopicId};
 use dohle::client::ClientError;
 use dohle::controller::{
-    AdoptStrays, AlterConfigs, AlterReassignments, Command, ConfigAlteration, ConfigOperation, ConfigTarget,
-    CreatePartitions, CreateTopics, DeleteTopics, ElectLeaders, ElectionKind, NewPartitions, NewTopic, Reassignment,
-    TopicNameOrId,
+    AdoptStrays, AlterReassignments, Command, ConfigTarget, CreatePartitions, CreateTopics, DeleteTopics, ElectLeaders,
+    ElectionKind, NewPartitions, NewTopic, Reassignment, TopicNameOrId,
 };
 use dohle::kafka_wire::ErrorCode;
 use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
@@ -44,7 +43,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 29] = [
+const SCENARIOS: [(&str, Scenario); 31] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -74,6 +73,8 @@ const SCENARIOS: [(&str, Scenario); 29] = [
     ("a replaced coordinator gets an OffsetFetch", coordinators::replaced_coordinator_gets_an_offset_fetch),
     ("offsets are fetched without a controller", coordinators::offsets_are_fetched_without_a_controller),
     ("the security stage rises while a broker opens its logs", security::stage_rises_while_a_broker_opens_its_logs),
+    ("a consumer leaves a replica that compacts slowly", compaction::consumer_leaves_a_replica_that_compacts_slowly),
+    ("a compaction outlasts the delete retention", compaction::compaction_outlasts_the_delete_retention),
 ];
 
 /// The number of scenarios. Consecutive seeds cycle through them.
@@ -592,9 +593,7 @@ fn learner_is_cut_off_from_the_only_voter(cluster: &mut TestCluster<'_>) -> Outc
 }
 
 fn set_quorum_member(cluster: &mut TestCluster<'_>, index: usize, mode: &str) -> Outcome {
-    let operations = vec![(QUORUM_MEMBER.to_owned(), ConfigOperation::Set(mode.to_owned()))];
-    let change = ConfigAlteration { target: ConfigTarget::Node(node_at(index)), operations, replace_all: false };
-    cluster.submit(Command::AlterConfigs(AlterConfigs { resources: vec![change] }))
+    cluster.set_config(ConfigTarget::Node(node_at(index)), QUORUM_MEMBER, mode)
 }
 
 /// A commit takes seconds, and routine commands are always waiting. A cheap user's command must share the next entry

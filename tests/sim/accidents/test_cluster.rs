@@ -14,7 +14,7 @@ use dohle::broker::ControllerLink;
 use dohle::client::{
     ClientError, ClientRuntime, Consumer, KafkaCluster, Producer, ProducerOptions, TopicPartition, TopicSpec,
 };
-use dohle::controller::Command;
+use dohle::controller::{AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget};
 use dohle::kafka_wire::Text;
 use dohle::metadata::Image;
 use dohle::metadata::partitions::Partition;
@@ -208,6 +208,12 @@ impl TestCluster<'_> {
     pub fn submit(&mut self, command: Command) -> Outcome {
         let submission = self.prepare_submission(&NAMES[..VOTERS], command, TIMEOUT)?;
         self.hosts.run("submit a command", submission)?
+    }
+
+    pub fn set_config(&mut self, target: ConfigTarget, key: &str, value: &str) -> Outcome {
+        let operations = vec![(key.to_owned(), ConfigOperation::Set(value.to_owned()))];
+        let change = ConfigAlteration { target, operations, replace_all: false };
+        self.submit(Command::AlterConfigs(AlterConfigs { resources: vec![change] }))
     }
 
     /// Returns a task that sends a command to the controllers on the hosts `names`.

@@ -32,7 +32,7 @@ const PARTITION: PartitionIndex = PartitionIndex(0);
 const REPLICAS: [usize; 2] = [0, 1];
 const KAFKA_PORT: u16 = 9092;
 const DELETED_KEY: &str = "deleted";
-/// The cleaner needs one run to date a tombstone, and another to remove it. This allows for many more.
+/// The cleaner needs up to three runs to remove a tombstone. This allows for many more.
 const MAX_CLEANING_ROUNDS: usize = 60;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

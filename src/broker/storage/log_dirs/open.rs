@@ -235,8 +235,12 @@ impl LogDirs {
             opened.damage.get_or_insert(error);
         }
 
-        // An interrupted compaction pass may have removed records beyond the checkpointed offset.
+        // Compaction covers only records below the checkpointed recovery point. A truncation or a reset lowers that
+        // point first, and other records may have taken the offsets above it since.
         opened.log.set_cleaned_to(offsets.cleaned_to);
+        opened.log.mark_dirty_from(offsets.recovery_point);
+
+        // An interrupted compaction pass may have removed records beyond the checkpointed offset.
         if request.settings.cleanup.compact.is_some() {
             opened.log.assume_compacted();
         }

@@ -128,7 +128,6 @@ impl Replica {
             unclean_epoch: None,
             is_being_added: false,
             is_in_isr: false,
-            is_fully_replicated: false,
         };
         self.partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
     }

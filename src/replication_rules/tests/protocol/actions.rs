@@ -79,15 +79,8 @@ impl World {
             match metadata.leader {
                 Some(leader) => {
                     let (leader_epoch, unclean_epoch) = (metadata.leader_epoch, None);
-                    let (is_being_added, is_fully_replicated) = (false, false);
-                    let leadership = Leadership {
-                        leader,
-                        leader_epoch,
-                        unclean_epoch,
-                        is_being_added,
-                        is_in_isr: false,
-                        is_fully_replicated,
-                    };
+                    let leadership =
+                        Leadership { leader, leader_epoch, unclean_epoch, is_being_added: false, is_in_isr: false };
                     follower.follow(leadership, &mut effects);
                 }
                 None => follower.detach(),
@@ -164,6 +157,7 @@ impl World {
         for effect in effects {
             match effect {
                 LeaderEffect::HighWatermark(offset) => self.on_high_watermark(id, offset),
+                LeaderEffect::AllCleanedTo(_) => unreachable!("these logs are never compacted"),
                 LeaderEffect::WakeAt(at) => {
                     let wake_at = self.brokers[id].wake_at.map_or(at, |known| known.min(at));
                     self.brokers[id].wake_at = Some(wake_at);
@@ -233,6 +227,7 @@ impl World {
                 FollowerEffect::RestartAt { .. } | FollowerEffect::LogStart(_) | FollowerEffect::SaveStart(_) => {
                     panic!("unexpected log start")
                 }
+                FollowerEffect::AllCleanedTo(_) => unreachable!("these logs are never compacted"),
                 FollowerEffect::WarnCommittedTruncated { .. } => panic!("broker {id} truncated committed records"),
                 FollowerEffect::Fault(fault) => panic!("broker {id}: {fault}"),
             }

@@ -29,7 +29,7 @@ impl Log {
     }
 
     pub(super) fn ends(&self) -> LogOffsets {
-        LogOffsets { log_start: Offset(0), end: self.end(), flushed_end: Offset(self.flushed as i64) }
+        LogOffsets::new(Offset(0), self.end(), Offset(self.flushed as i64))
     }
 
     pub(super) fn append(&mut self, entry: Entry) {

@@ -1,0 +1,89 @@
+//! Tests of compacted logs that a follower must copy again after an unclean election.
+
+use super::*;
+use crate::replication::cluster::compact;
+
+/// Starts a node that leads a compacted partition with four flushed records, each in its own segment.
+fn start_with_four_segments(dirs: &TestDirs) -> (Node, Arc<Partition>) {
+    let mut settings = settings();
+    settings.log.segment_bytes = 100; // one batch per segment
+    settings.cleanup.compact =
+        Some(CleanerConfig { min_dirty_ppm: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 0 });
+    let node = dirs.start(1);
+    let partition = node.replica(TOPIC);
+    partition.configure(settings, &TargetRole::Wait).unwrap();
+    lead_and_append(&partition, 0, 4);
+    flush(&partition);
+    (node, partition)
+}
+
+/// After an unclean election, a follower must copy a compacted log again instead of truncating it. Truncation could
+/// remove a key's newest record after compaction has removed the older ones, which would lose the key.
+#[test]
+fn a_compacted_log_is_recopied_after_an_unclean_election_even_if_reopened() {
+    check_recopy(|node, partition| node.log_dirs.reset_log_start(partition, Offset(0)));
+    check_recopy(|node, _| node.log_dirs.checkpoint_all(0)); // a periodic checkpoint can precede that of the reset
+}
+
+fn check_recopy(write_checkpoint: impl Fn(&Node, &Partition) -> Result<(), LogError>) {
+    let dirs = TestDirs::new();
+    let (node, _) = start_with_four_segments(&dirs);
+    node.checkpoint();
+
+    // The checkpoint does not say how far an interrupted pass got, so every closed segment counts as compacted.
+    let scope = ConfigScope::Topic(TOPIC);
+    let compact = MetadataRecord::ConfigSet { scope, key: "cleanup.policy".into(), value: "compact".into() };
+    let image = with_records(&image_of(TOPIC, NAME, leaderless()), &[compact]);
+    for (offset, is_recopied) in [(2, true), (3, false)] {
+        let node = dirs.setup.start(dohle::host::world(), &image);
+        diverge_at(&node.replica(TOPIC), Offset(offset));
+        let effects = take_effects(&node);
+        let starts_over = effects.iter().any(|effect| matches!(effect, PartitionEffect::ResetLog(..)));
+        let truncates = effects.iter().any(|effect| matches!(effect, PartitionEffect::Truncate(..)));
+        assert_eq!(
+            (starts_over, truncates),
+            (is_recopied, !is_recopied),
+            "truncation to {offset}; compaction may have reached 3"
+        );
+    }
+
+    // The replica may be in the ELR, so no election may trust its log from the start of the reset, even after a crash.
+    let node = dirs.setup.start(dohle::host::world(), &image);
+    let partition = node.replica(TOPIC);
+    diverge_at(&partition, Offset(2));
+    assert_ne!(node.log_dirs.state_of(&partition), LogState::Missing, "the reset can still be cancelled");
+    let checkpoint = || -> Result<(), PartitionError> {
+        assert_eq!(node.log_dirs.state_of(&partition), LogState::Missing);
+        Ok(write_checkpoint(&node, &partition)?)
+    };
+    partition.reset_log(Offset(0), LeaderEpoch(1), checkpoint).unwrap();
+    assert_eq!((partition.log_ends().end, node.log_dirs.state_of(&partition)), (Offset(0), LogState::Missing));
+    let node = dirs.setup.start(dohle::host::world(), &image);
+    assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Missing);
+}
+
+/// The new copy can have values that the old one had removed. If it counted as compacted, their tombstones would expire
+/// without removing them.
+#[test]
+fn a_new_copy_of_a_compacted_log_is_dirty_even_after_a_crash() {
+    let dirs = TestDirs::new();
+    let (node, partition) = start_with_four_segments(&dirs);
+    compact(&partition);
+    node.checkpoint();
+    assert_eq!(partition.log_ends().cleaned_to, Offset(3));
+
+    diverge_at(&partition, Offset(2));
+    let checkpoint = || Ok(node.log_dirs.reset_log_start(&partition, Offset(0))?);
+    partition.reset_log(Offset(0), LeaderEpoch(1), checkpoint).unwrap();
+    let stream = StreamId(2);
+    partition.open(stream, Arc::new(AckCounter::default())).unwrap();
+    let marks = Watermarks::new(Offset(2), Offset(0));
+    partition.on_opened(stream, OpenResponse::Ok { high_watermark: Offset(2), log_start: Offset(0) }, Vec::new());
+    let mut copied = batch(0, 2, 10);
+    copied.assign(Offset(0), LeaderEpoch(0));
+    let header = DataHeader { stream, leader_epoch: LeaderEpoch(1), base_offset: Offset(0) };
+    partition.on_data(&header, marks, &[copied]).unwrap();
+
+    let recovered = dirs.start(1).replica(TOPIC).log_ends();
+    assert_eq!((recovered.end, recovered.cleaned_to), (Offset(2), Offset(0)));
+}
