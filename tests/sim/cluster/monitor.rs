@@ -121,6 +121,8 @@ pub struct Monitor {
     committed: BTreeMap<PartitionIndex, Offset>,
     /// The highest remote end ever committed for each partition.
     remote_ends: BTreeMap<PartitionIndex, Offset>,
+    /// The latest metadata index at which the ISR of each partition was large enough to commit records.
+    min_isr_met_at: BTreeMap<PartitionIndex, MetadataIndex>,
     /// The leaders that could commit records after the previous step, as (host, partition, log end offset).
     last_leaders: Vec<(usize, PartitionIndex, Offset)>,
     /// The highest high watermark that a leader of each partition can have reached in the step in which it vanished.
@@ -153,7 +155,8 @@ pub struct ReplicaState {
     has_committed_as_leader: bool,
     /// The newest leader epoch known on this node. It may be newer than the epoch in the node's published metadata.
     known_epoch: Option<LeaderEpoch>,
-    /// Whether the ISR was large enough to commit records, according to this node's metadata or the newest metadata.
+    /// Whether the ISR was large enough to commit records, in this node's metadata or in any later version.
+    /// A broker that catches up can apply such a version, commit, and apply the next one within a single step.
     may_commit: bool,
     /// Whether this replica may discard its compacted log and copy the leader's from the start, because a reassignment
     /// is adding the replica, and its log has not grown since the process started. It may first truncate a tail that
@@ -415,6 +418,9 @@ impl Monitor {
             }
             let removed = before.iter().flat_map(|it| it.replicas.iter()).filter(|node| now.position(**node).is_none());
             self.removals.extend(removed.map(|node| (host_of(*node), index, image.applied())));
+            if now.state.isr.len() >= MIN_INSYNC {
+                self.min_isr_met_at.insert(index, image.applied());
+            }
             for node in now.isr() {
                 self.emptied.remove(&(host_of(node), topic.id, index));
             }
@@ -505,10 +511,8 @@ impl Monitor {
         let ends = partition.log_ends();
         let is_being_added = topic.partition(index).is_some_and(|it| it.is_copying_to(node.broker.node()));
         self.on_log_dir(host, node, index, partition.log_dir(), (!may_fail && !is_being_added).then_some(ends.end));
-        let may_commit = |image: &Image| {
-            let topic = image.topics().named(TOPIC).and_then(|topic| topic.partition(index));
-            topic.is_some_and(|partition| partition.state.isr.len() >= MIN_INSYNC)
-        };
+        let meets_min_isr = topic.partition(index).is_some_and(|partition| partition.state.isr.len() >= MIN_INSYNC);
+        let will_meet_min_isr = self.min_isr_met_at.get(&index).is_some_and(|at| *at > image.applied());
         let published_epoch = topic.partition(index).map(|partition| partition.state.leader_epoch);
         let last = self.replica(host, index).filter(|last| last.incarnation == node.incarnation);
         let newest = self.newest.topics().named(TOPIC).and_then(|topic| topic.partition(index));
@@ -530,7 +534,7 @@ impl Monitor {
             led_epoch: partition.epoch_if_leader(),
             has_committed_as_leader: partition.has_committed_as_leader(),
             known_epoch: published_epoch.max(partition.leader().map(|(_, epoch)| epoch)),
-            may_commit: may_commit(&image) || may_commit(&self.newest),
+            may_commit: meets_min_isr || will_meet_min_isr,
         };
         let committed = self.committed.entry(index).or_default();
         *committed = now.high_watermark.max(*committed);
