@@ -27,7 +27,10 @@ def commit(producer):
 
 def copy(bootstrap, source, target):
     """Copies until there is an error."""
-    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": NAME})
+    # When librdkafka 2.16 bootstraps again, it discards its brokers, but `send_offsets_to_transaction` can go on
+    # waiting for one of them. See https://github.com/confluentinc/librdkafka/issues/5511.
+    no_rebootstrap = {"metadata.recovery.strategy": "none"}
+    producer = Producer({"bootstrap.servers": bootstrap, "transactional.id": NAME} | no_rebootstrap)
     producer.init_transactions()
     config = {"bootstrap.servers": bootstrap, "group.id": NAME, "isolation.level": "read_committed"}
     consumer = Consumer(config | {"auto.offset.reset": "earliest", "enable.auto.commit": False})

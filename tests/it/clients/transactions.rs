@@ -24,6 +24,7 @@ use super::load::StopFlag;
 use super::tools::run_tool;
 use super::{create_topic, flush, partitions};
 use crate::cluster::Cluster;
+use crate::harness::print_log_line;
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::coordinators::{TRANSACTION, find_coordinator, group_coordinator};
 use crate::process::{TIMEOUT, eventually, http_text, poll_until, wait_for_count};
@@ -371,7 +372,11 @@ impl Copier {
         let thread = std::thread::spawn(move || {
             let mut errors = Vec::new();
             while !stopped.load(Ordering::Relaxed) {
-                errors.extend(copy(&client, &count, &stopped).err());
+                if let Err(error) = copy(&client, &count, &stopped) {
+                    // A test that fails before `finish` would otherwise not show the error.
+                    print_log_line("the copier", &error.to_string());
+                    errors.push(error);
+                }
             }
             errors
         });
@@ -389,7 +394,10 @@ impl Copier {
 }
 
 fn copy(client: &ClientConfig, copied: &Mutex<usize>, stop: &AtomicBool) -> KafkaResult<()> {
-    let producer = txn_producer(client, "copier")?;
+    // When librdkafka 2.16 bootstraps again, it discards its brokers, but `send_offsets_to_transaction` can go on
+    // waiting for one of them. See https://github.com/confluentinc/librdkafka/issues/5511.
+    let producer = txn_producer(client.clone().set("metadata.recovery.strategy", "none"), "copier")?;
+
     let mut config = client.clone();
     config.set("group.id", "copier").set("enable.auto.commit", "false").set("auto.offset.reset", "earliest");
     let consumer: BaseConsumer<DefaultConsumerContext> = config.set("isolation.level", "read_committed").create()?;
