@@ -299,33 +299,41 @@ impl Partition {
 
     /// Returns the offset range that has not been compacted yet, if the topic is compacted and a pass is worthwhile.
     pub fn dirty_range(&self) -> Result<Option<DirtyRange>, PartitionError> {
-        self.dirty_range_below(Offset(i64::MAX))
+        self.choose_dirty_range(&mut self.lock(), Offset(i64::MAX))
     }
 
     /// Like `dirty_range`, but the range ends at or before `limit`.
-    pub(crate) fn dirty_range_below(&self, limit: Offset) -> Result<Option<DirtyRange>, PartitionError> {
-        let wall = self.context.wall();
-        let mut state = self.lock();
+    fn choose_dirty_range(
+        &self,
+        state: &mut PartitionInner,
+        limit: Offset,
+    ) -> Result<Option<DirtyRange>, PartitionError> {
         let Some(rules) = state.settings.cleanup.compact else { return Ok(None) };
         if state.log.is_moving() || state.maintenance.compaction_stalled_at == Some(state.log.active_base()) {
             return Ok(None);
         }
         let bound = state.last_stable_offset().min(limit);
+        let wall = self.context.wall();
         let dirty = state.log.dirty_range(&rules, bound, wall).map_err(|error| self.on_locked_read_failed(error))?;
         Ok(dirty.should_compact(&rules).then_some(dirty))
     }
 
-    /// Starts compacting the offsets in `dirty`, or returns `None` if the topic is no longer compacted. The range must
-    /// come from `dirty_range`, and must not exceed the recovery point in the checkpoint on disk.
+    /// Starts a compaction pass that ends no later than `planned`, or returns `None` if that is no longer worthwhile.
+    /// The range must come from `dirty_range`, and must not exceed the recovery point in the checkpoint on disk.
     pub fn begin_compaction(
         &self,
-        dirty: &DirtyRange,
+        planned: &DirtyRange,
         max_key_bytes: usize,
     ) -> Result<Option<Compaction>, PartitionError> {
         let entropy = &self.context.world.entropy;
         let map_secret = [entropy.next_u64(), entropy.next_u64()];
         let mut state = self.lock();
-        let Some(rules) = state.settings.cleanup.compact.filter(|_| !state.log.is_moving()) else { return Ok(None) };
+        let Some(rules) = state.settings.cleanup.compact else { return Ok(None) };
+
+        // Choose the range again under the lock. After an unclean election, the planned records may be about to be
+        // truncated, and must not supersede any others. If they have been truncated, the checkpoint is lower too.
+        let current = self.choose_dirty_range(&mut state, planned.until)?;
+        let Some(dirty) = current.filter(|dirty| dirty.generation == planned.generation) else { return Ok(None) };
         let producers = last_batches(&state.producers.export());
 
         // Read the clock under the lock, or the time could be from before `all_cleaned_to` advanced.
@@ -340,7 +348,7 @@ impl Partition {
             all_cleaned_to: state.all_cleaned_to(),
             all_cleaned_at: WallMillis(wall.0 - all_cleaned_ms_ago),
         };
-        Ok(Some(state.log.begin_compaction(dirty, input)?))
+        Ok(Some(state.log.begin_compaction(&dirty, input)?))
     }
 
     /// Swaps in a compacted segment and returns the replaced files for deletion. Returns `None`, which ends the

@@ -151,10 +151,7 @@ async fn begin_pass(
                 return Ok(None);
             }
             let Some(limit) = log_dirs.checkpointed_recovery_point(disk, &partition) else { return Ok(None) };
-
-            // A truncation can lower the checkpoint from here on, but not below records that were already committed.
-            let Some(dirty_range) = partition.dirty_range_below(limit.min(current.until))? else { return Ok(None) };
-            partition.begin_compaction(&dirty_range, key_bytes)
+            partition.begin_compaction(&DirtyRange { until: limit.min(current.until), ..current }, key_bytes)
         };
         worker.call(begin).await
     };

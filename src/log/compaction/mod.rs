@@ -73,6 +73,8 @@ pub struct DirtyRange {
     pub dirty_bytes: u64,
     /// Whether dirty records have waited longer than `max.compaction.lag.ms`.
     pub is_overdue: bool,
+    /// The log's generation when the range was chosen.
+    pub(crate) generation: u64,
 }
 
 impl DirtyRange {
@@ -128,7 +130,8 @@ impl Log {
         // be left without any value.
         let bound = bound.min(self.recovery_point);
         let from = self.first_dirty_offset();
-        let mut dirty = DirtyRange { from, until: from, clean_bytes: 0, dirty_bytes: 0, is_overdue: false };
+        let generation = self.generation;
+        let mut dirty = DirtyRange { from, until: from, clean_bytes: 0, dirty_bytes: 0, is_overdue: false, generation };
 
         // Progress is saved as a single offset, so the range ends at the first segment that is not eligible, even if
         // later ones are.

@@ -53,12 +53,10 @@ pub enum CompactionStep {
 impl Log {
     /// Starts a compaction pass. The caller must first checkpoint the recovery point durably. Recovery takes any
     /// defect above it for a torn write, and must not truncate the log because of a segment that this pass replaces.
+    ///
+    /// The log must not have changed since `dirty` was chosen.
     pub(crate) fn begin_compaction(&mut self, dirty: &DirtyRange, input: CleanerInput) -> Result<Compaction, LogError> {
         self.check_usable()?;
-
-        // The log may have been truncated since the range was chosen, and the active segment is never rewritten.
-        let from = dirty.from.min(self.first_dirty_offset());
-        let dirty = DirtyRange { from, until: dirty.until.min(self.active_base()), ..*dirty };
 
         // The sources include the clean segments, because dirty records supersede theirs too. Segments past `until` are
         // left out, because they could be truncated during the pass.
@@ -71,7 +69,7 @@ impl Log {
         });
         let sources = sources.collect();
         let reader = SourceReader { dir: self.dir.clone(), sources, open_file: None };
-        let keys = KeyScan::new(&reader, &dirty, &input);
+        let keys = KeyScan::new(&reader, dirty, &input);
         let stage = CompactionStage::KeyScan(Box::new(keys));
 
         // Raise this before any record is removed. A pass can swap in some segments and then fail, and a truncation

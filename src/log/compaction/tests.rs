@@ -137,11 +137,7 @@ impl TestLog {
 
     fn compact_below(&mut self, bound: Offset) -> Result<(), LogError> {
         let dirty = self.log.dirty_range(&CONFIG, bound, self.now)?;
-        self.compact_range(&dirty)
-    }
-
-    fn compact_range(&mut self, dirty: &DirtyRange) -> Result<(), LogError> {
-        let mut compaction = self.log.begin_compaction(dirty, self.input())?;
+        let mut compaction = self.log.begin_compaction(&dirty, self.input())?;
         loop {
             match compaction.step()? {
                 CompactionStep::More { .. } => {}

@@ -18,7 +18,7 @@ use dohle::base::ids::{
 };
 use dohle::base::ledger::Owner;
 use dohle::config::Roles;
-use dohle::log::{CompactionStep, LastShutdown, Log, LogOptions, Manifest, RecoveryParams, TxnIndexCount};
+use dohle::log::{CompactionStep, DirtyRange, LastShutdown, Log, LogOptions, Manifest, RecoveryParams, TxnIndexCount};
 use dohle::metadata::nodes::{BootKind, Registration};
 use dohle::metadata::record::FeatureLevel;
 use dohle::metadata::{Image, MetadataRecord};
@@ -449,7 +449,12 @@ impl BrokerParts {
 /// Runs one compaction pass on a partition. Panics if the partition has no records that are ready for compaction.
 pub fn compact(partition: &Arc<Partition>) {
     let dirty = partition.dirty_range().unwrap().expect("the log has no dirty range");
-    let mut pass = partition.begin_compaction(&dirty, 1 << 20).unwrap().unwrap();
+    compact_range(partition, &dirty);
+}
+
+/// Runs one compaction pass over a range that was chosen earlier.
+pub fn compact_range(partition: &Arc<Partition>, dirty: &DirtyRange) {
+    let mut pass = partition.begin_compaction(dirty, 1 << 20).unwrap().unwrap();
     loop {
         match pass.step().unwrap() {
             CompactionStep::More { .. } => {}

@@ -224,7 +224,8 @@ impl LogDirs {
             Log::open(disk, &path, request.settings.log, params, &mut found, now)?
         };
 
-        if has_other_records(&opened, entry, is_last_copy)? {
+        let is_replaced = has_other_records(&opened, entry, is_last_copy)?;
+        if is_replaced {
             self.reject_other_records(id, entry, is_last_copy)?;
         }
         if let Some(reason) = find_inconsistency(&opened, entry, &request.settings) {
@@ -239,6 +240,13 @@ impl LogDirs {
         // point first, and other records may have taken the offsets above it since.
         opened.log.set_cleaned_to(offsets.cleaned_to);
         opened.log.mark_dirty_from(offsets.recovery_point);
+
+        // The checkpoint also says nothing about segments that it has not seen. An older version of a segment has
+        // values that compaction had removed, and they would outlive their tombstones.
+        let flushed = offsets.log_start..offsets.recovery_point;
+        if is_replaced || opened.log.fingerprint(flushed).sealed_bytes != offsets.fingerprint.sealed_bytes {
+            opened.log.mark_dirty_from(Offset(0));
+        }
 
         // An interrupted compaction pass may have removed records beyond the checkpointed offset.
         if request.settings.cleanup.compact.is_some() {

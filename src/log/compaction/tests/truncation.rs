@@ -1,6 +1,6 @@
 //! Tests that records do not count as compacted because earlier records at the same offsets were.
 
-use super::{CONFIG, TestLog, entry, swap};
+use super::{CONFIG, TestLog, swap};
 use crate::base::ids::Offset;
 use crate::log::CompactionStep;
 
@@ -37,23 +37,4 @@ fn truncation_during_a_pass_discards_its_progress() {
         test.compact().expect("compaction failed");
         assert_eq!((test.log.cleaned_to(), test.records().len()), (Offset(40), 30));
     }
-}
-
-#[test]
-fn a_range_that_was_chosen_before_a_truncation_skips_no_keys() {
-    let mut test = TestLog::new();
-    test.put_numbers(2, |number| format!("old{number}"));
-    test.close_segment();
-    test.compact().expect("compaction failed");
-    test.put("end", Some("old"));
-    test.close_segment();
-    let dirty = test.log.dirty_range(&CONFIG, Offset(3), test.now).expect("dirty_range failed");
-
-    test.log.truncate_to(Offset(0)).expect("truncation failed");
-    test.put("key", Some("deleted"));
-    test.put("key", None);
-    test.put("end", Some("new"));
-    test.close_segment();
-    test.compact_range(&dirty).expect("compaction failed");
-    assert_eq!(test.records(), [entry(1, "key", None), entry(2, "end", Some("new"))]);
 }

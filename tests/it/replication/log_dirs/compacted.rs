@@ -1,7 +1,7 @@
-//! Tests of compacted logs that a follower must copy again after an unclean election.
+//! Tests of compacted logs whose records change, because of an unclean election or because segments were replaced.
 
 use super::*;
-use crate::replication::cluster::compact;
+use crate::replication::cluster::{compact, compact_range};
 
 /// Starts a node that leads a compacted partition with four flushed records, each in its own segment.
 fn start_with_four_segments(dirs: &TestDirs) -> (Node, Arc<Partition>) {
@@ -86,4 +86,61 @@ fn a_new_copy_of_a_compacted_log_is_dirty_even_after_a_crash() {
 
     let recovered = dirs.start(1).replica(TOPIC).log_ends();
     assert_eq!((recovered.end, recovered.cleaned_to), (Offset(2), Offset(0)));
+}
+
+/// The truncation takes the place of a new copy, because nothing was compacted when the logs were compared. A pass that
+/// began before it could remove a value in favour of one that is then truncated.
+#[test]
+fn no_pass_covers_records_that_are_about_to_be_truncated() {
+    let dirs = TestDirs::new();
+    let (node, partition) = start_with_four_segments(&dirs);
+    let dirty = partition.dirty_range().unwrap().unwrap();
+    assert_eq!(dirty.until, Offset(3));
+
+    diverge_at(&partition, Offset(2));
+    assert!(take_effects(&node).iter().any(|effect| matches!(effect, PartitionEffect::Truncate(..))));
+    compact_range(&partition, &dirty);
+    assert_eq!(partition.log_ends().cleaned_to, Offset(2));
+}
+
+/// Other records have taken the offsets of the range, and the checkpoint does not cover them.
+#[test]
+fn a_range_that_was_chosen_before_a_truncation_is_not_compacted() {
+    let dirs = TestDirs::new();
+    let (node, partition) = start_with_four_segments(&dirs);
+    let dirty = partition.dirty_range().unwrap().unwrap();
+
+    diverge_at(&partition, Offset(1));
+    let lower_checkpoint = |offset| Ok(node.log_dirs.lower_recovery_point(&partition, offset)?);
+    partition.truncate(Offset(1), LeaderEpoch(1), lower_checkpoint).unwrap();
+    lead_and_append(&partition, 2, 3);
+    flush(&partition);
+    assert_eq!(partition.dirty_range().unwrap().map(|current| current.until), Some(dirty.until));
+    assert!(partition.begin_compaction(&dirty, 1 << 20).unwrap().is_none());
+}
+
+/// The old segments have values that compaction had removed. If they counted as compacted, their tombstones would
+/// expire without removing them again.
+#[test]
+fn segments_that_were_restored_from_before_a_pass_are_dirty() {
+    let dirs = TestDirs::new();
+    let (node, partition) = start_with_four_segments(&dirs);
+    let value = Some(&[0; 200][..]);
+    for (key, value) in [("deleted", value), ("deleted", None), ("kept", value)] {
+        let batch = BatchBuilder::new().record(WallMillis(1), Some(key.as_bytes()), value, &[]).build();
+        partition.produce(vec![batch], Acks::Leader).unwrap();
+    }
+    flush(&partition);
+    let paths = std::fs::read_dir(dirs.path("a").join("orders-0")).unwrap().map(|entry| entry.unwrap().path());
+    let backup: Vec<_> = paths.map(|path| (std::fs::read(&path).unwrap(), path)).collect();
+
+    compact(&partition);
+    node.checkpoint();
+    assert_eq!(dirs.start(1).replica(TOPIC).log_ends().cleaned_to, Offset(6));
+
+    for (content, path) in backup {
+        std::fs::write(path, content).unwrap();
+    }
+    let recovered = dirs.start(1).replica(TOPIC).log_ends();
+    assert_eq!((recovered.end, recovered.cleaned_to), (Offset(7), Offset(0)));
 }
