@@ -121,8 +121,8 @@ pub struct Monitor {
     committed: BTreeMap<PartitionIndex, Offset>,
     /// The highest remote end ever committed for each partition.
     remote_ends: BTreeMap<PartitionIndex, Offset>,
-    /// The latest metadata index at which the ISR of each partition was large enough to commit records.
-    min_isr_met_at: BTreeMap<PartitionIndex, MetadataIndex>,
+    /// The metadata versions in which the ISR of each partition was large enough to commit records.
+    min_isr_met_at: BTreeSet<(PartitionIndex, MetadataIndex)>,
     /// The leaders that could commit records after the previous step, as (host, partition, log end offset).
     last_leaders: Vec<(usize, PartitionIndex, Offset)>,
     /// The highest high watermark that a leader of each partition can have reached in the step in which it vanished.
@@ -155,8 +155,9 @@ pub struct ReplicaState {
     has_committed_as_leader: bool,
     /// The newest leader epoch known on this node. It may be newer than the epoch in the node's published metadata.
     known_epoch: Option<LeaderEpoch>,
-    /// Whether the ISR was large enough to commit records, in this node's metadata or in any later version.
-    /// A broker that catches up can apply such a version, commit, and apply the next one within a single step.
+    /// The version of the node's published metadata.
+    applied: MetadataIndex,
+    /// Whether the ISR was large enough to commit records, according to this node's metadata or the newest metadata.
     may_commit: bool,
     /// Whether this replica may discard its compacted log and copy the leader's from the start, because a reassignment
     /// is adding the replica, and its log has not grown since the process started. It may first truncate a tail that
@@ -419,7 +420,7 @@ impl Monitor {
             let removed = before.iter().flat_map(|it| it.replicas.iter()).filter(|node| now.position(**node).is_none());
             self.removals.extend(removed.map(|node| (host_of(*node), index, image.applied())));
             if now.state.isr.len() >= MIN_INSYNC {
-                self.min_isr_met_at.insert(index, image.applied());
+                self.min_isr_met_at.insert((index, image.applied()));
             }
             for node in now.isr() {
                 self.emptied.remove(&(host_of(node), topic.id, index));
@@ -511,8 +512,10 @@ impl Monitor {
         let ends = partition.log_ends();
         let is_being_added = topic.partition(index).is_some_and(|it| it.is_copying_to(node.broker.node()));
         self.on_log_dir(host, node, index, partition.log_dir(), (!may_fail && !is_being_added).then_some(ends.end));
-        let meets_min_isr = topic.partition(index).is_some_and(|partition| partition.state.isr.len() >= MIN_INSYNC);
-        let will_meet_min_isr = self.min_isr_met_at.get(&index).is_some_and(|at| *at > image.applied());
+        let may_commit = |image: &Image| {
+            let topic = image.topics().named(TOPIC).and_then(|topic| topic.partition(index));
+            topic.is_some_and(|partition| partition.state.isr.len() >= MIN_INSYNC)
+        };
         let published_epoch = topic.partition(index).map(|partition| partition.state.leader_epoch);
         let last = self.replica(host, index).filter(|last| last.incarnation == node.incarnation);
         let newest = self.newest.topics().named(TOPIC).and_then(|topic| topic.partition(index));
@@ -534,7 +537,8 @@ impl Monitor {
             led_epoch: partition.epoch_if_leader(),
             has_committed_as_leader: partition.has_committed_as_leader(),
             known_epoch: published_epoch.max(partition.leader().map(|(_, epoch)| epoch)),
-            may_commit: meets_min_isr || will_meet_min_isr,
+            applied: image.applied(),
+            may_commit: may_commit(&image) || may_commit(&self.newest),
         };
         let committed = self.committed.entry(index).or_default();
         *committed = now.high_watermark.max(*committed);
@@ -626,7 +630,12 @@ impl Monitor {
         if let Some(epoch) = now.led_epoch.filter(|_| is_committing && now.has_committed_as_leader) {
             self.committing.push((index, epoch, host));
         }
-        if is_committing && before.led_epoch == now.led_epoch && !before.may_commit && !now.may_commit {
+
+        // A broker that catches up can apply a larger ISR, commit, and apply a smaller one within a single step.
+        let mut later = self.min_isr_met_at.range((index, before.applied)..);
+        let has_met_min_isr = later.next().is_some_and(|met| *met <= (index, now.applied));
+        let may_commit = before.may_commit || has_met_min_isr || now.may_commit;
+        if is_committing && before.led_epoch == now.led_epoch && !may_commit {
             self.report_violation(format!(
                 "{name} committed partition {index} up to {} while below min ISR",
                 now.high_watermark
