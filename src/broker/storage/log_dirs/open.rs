@@ -241,16 +241,17 @@ impl LogDirs {
         opened.log.set_cleaned_to(offsets.cleaned_to);
         opened.log.mark_dirty_from(offsets.recovery_point);
 
-        // The checkpoint also says nothing about segments that it has not seen. An older version of a segment has
-        // values that compaction had removed, and they would outlive their tombstones.
-        let flushed = offsets.log_start..offsets.recovery_point;
-        if is_replaced || opened.log.fingerprint(flushed).sealed_bytes != offsets.fingerprint.sealed_bytes {
-            opened.log.mark_dirty_from(Offset(0));
-        }
-
-        // An interrupted compaction pass may have removed records beyond the checkpointed offset.
+        // If the topic is no longer compacted, the checkpointed offset stays as the only record of its earlier passes.
         if request.settings.cleanup.compact.is_some() {
+            // An interrupted compaction pass may have removed records beyond the checkpointed offset.
             opened.log.assume_compacted();
+
+            // That offset holds only for the segments that were checkpointed with it. An older version of a segment
+            // has values that compaction had removed, and they would outlive their tombstones.
+            let flushed = offsets.log_start..offsets.recovery_point;
+            if is_replaced || opened.log.fingerprint(flushed).sealed_bytes != offsets.fingerprint.sealed_bytes {
+                opened.log.mark_dirty_from(Offset(0));
+            }
         }
 
         if let Some(cut) = &opened.truncated {

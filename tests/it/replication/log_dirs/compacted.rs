@@ -17,6 +17,13 @@ fn start_with_four_segments(dirs: &TestDirs) -> (Node, Arc<Partition>) {
     (node, partition)
 }
 
+/// Returns metadata in which the topic is compacted, so that a node knows that when it opens the log.
+fn compacted_image() -> Image {
+    let scope = ConfigScope::Topic(TOPIC);
+    let compact = MetadataRecord::ConfigSet { scope, key: "cleanup.policy".into(), value: "compact".into() };
+    with_records(&image_of(TOPIC, NAME, leaderless()), &[compact])
+}
+
 /// After an unclean election, a follower must copy a compacted log again instead of truncating it. Truncation could
 /// remove a key's newest record after compaction has removed the older ones, which would lose the key.
 #[test]
@@ -31,9 +38,7 @@ fn check_recopy(write_checkpoint: impl Fn(&Node, &Partition) -> Result<(), LogEr
     node.checkpoint();
 
     // The checkpoint does not say how far an interrupted pass got, so every closed segment counts as compacted.
-    let scope = ConfigScope::Topic(TOPIC);
-    let compact = MetadataRecord::ConfigSet { scope, key: "cleanup.policy".into(), value: "compact".into() };
-    let image = with_records(&image_of(TOPIC, NAME, leaderless()), &[compact]);
+    let image = compacted_image();
     for (offset, is_recopied) in [(2, true), (3, false)] {
         let node = dirs.setup.start(dohle::host::world(), &image);
         diverge_at(&node.replica(TOPIC), Offset(offset));
@@ -136,11 +141,25 @@ fn segments_that_were_restored_from_before_a_pass_are_dirty() {
 
     compact(&partition);
     node.checkpoint();
-    assert_eq!(dirs.start(1).replica(TOPIC).log_ends().cleaned_to, Offset(6));
+    let reopen = || dirs.setup.start(dohle::host::world(), &compacted_image()).replica(TOPIC).log_ends();
+    assert_eq!(reopen().cleaned_to, Offset(6));
 
     for (content, path) in backup {
         std::fs::write(path, content).unwrap();
     }
-    let recovered = dirs.start(1).replica(TOPIC).log_ends();
+    let recovered = reopen();
     assert_eq!((recovered.end, recovered.cleaned_to), (Offset(7), Offset(0)));
+}
+
+/// No pass would raise the offset again, and an unclean election needs it to decide whether to copy the whole log.
+#[test]
+fn a_log_that_is_no_longer_compacted_keeps_its_compacted_offset_after_a_crash() {
+    let dirs = TestDirs::new();
+    let (node, partition) = start_with_four_segments(&dirs);
+    compact(&partition);
+    node.checkpoint();
+
+    // This seals the last segment, so the checkpoint no longer has the size of the sealed ones.
+    partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap();
+    assert_eq!(dirs.start(1).replica(TOPIC).log_ends().cleaned_to, Offset(3));
 }
