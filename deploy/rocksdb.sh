@@ -29,6 +29,8 @@ source_dir() {
 }
 
 # Prints the flags that the crate itself would use for the architecture, except for the optimisation level.
+#
+# One flag is added. GCC 16 would otherwise guess the targets of virtual calls, and so refer to the unused sources.
 rocksdb_flags() {
     local machine
     case "${cross_architecture:-$(uname -m)}" in
@@ -39,7 +41,7 @@ rocksdb_flags() {
     echo "-std=c++20 -fPIC -ffunction-sections -fdata-sections $machine -w -include cstdint -DNDEBUG=1 -DLZ4=1" \
         "-DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DOS_LINUX -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX" \
         "-DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT -DROCKSDB_FALLOCATE_PRESENT" \
-        "-DROCKSDB_RANGESYNC_PRESENT -DXXH_NO_INLINE_HINTS"
+        "-DROCKSDB_RANGESYNC_PRESENT -DXXH_NO_INLINE_HINTS -fno-devirtualize-speculatively"
 }
 
 # Writes part-0.cc, part-1.cc and so on. Each includes a consecutive range of RocksDB's sources of about equal size.
