@@ -178,7 +178,8 @@ test_page_size() {
     for alignment in $(readelf --segments --wide "$work/dohle" | awk '$1 == "LOAD" { print $NF }'); do
         ((alignment >= 65536)) || fail "a segment of the binary is aligned to only $alignment bytes"
     done
-    statistics=$(_RJEM_MALLOC_CONF=stats_print:true "${emulator[@]}" "$work/dohle" --version 2>&1)
+    # The binary runs no exit handlers, so jemalloc must print its settings earlier: after every 64 KiB of allocations.
+    statistics=$(_RJEM_MALLOC_CONF=stats_interval:65536 "${emulator[@]}" "$work/dohle" --version 2>&1)
     [[ $statistics = *"Page size: 65536"* ]] || fail "jemalloc was not built for pages of 64 KiB"
 }
 
