@@ -92,9 +92,13 @@ break_pod() {
     wait_until "$1 is down" is_down "$1"
 }
 
-repair_pod() {
+repair_node() {
     say "  Repairing $1"
     cat "$workdir/$1.toml" >"$(print_data_dir "$1")/node.toml"
+}
+
+repair_pod() {
+    repair_node "$1"
     # The kubelet would otherwise wait for minutes before it starts the container again.
     kubectl delete pod "$1" >/dev/null
 }
@@ -108,11 +112,13 @@ watch_pods() {
     wait_until "the pods are being watched" grep dohle-2 "$workdir/logs/pod-changes.log"
 }
 
-# Checks that all three pods were stopped since `watch_pods`, and none before the previous one was ready again.
+# Checks that all three pods were stopped since `watch_pods`, and none before the previous one was ready again. The
+# first three lines are the pods' states when the watch began.
 check_one_at_a_time() {
     local result
     kill "$watcher"
     result=$(awk '
+        NR <= 3 && $3 != "True" { away = $1 }
         $2 != "<none>" && away != "" && away != $1 { problem = $1 " stopped while " away " was away" }
         $2 != "<none>" { away = $1; stopped[$1] = 1 }
         $2 == "<none>" && $3 == "True" && away == $1 { away = "" }
@@ -265,8 +271,10 @@ scenario_restart() {
     wait_for_writes
     expect "the working pods" "$pods" "$(identify_pods dohle-1 dohle-2)"
 
+    # The pod is not deleted, because the policy cannot see it until it is created again. It has crashed only seconds
+    # ago, so the kubelet soon restarts its container.
     watch_pods
-    repair_pod dohle-0
+    repair_node dohle-0
     wait_until_healthy 3
     check_one_at_a_time
 }
