@@ -319,7 +319,7 @@ impl Partition {
     }
 
     /// Starts a compaction pass that ends no later than `planned`, or returns `None` if that is no longer worthwhile.
-    /// The range must come from `dirty_range`, and must not exceed the recovery point in the checkpoint on disk.
+    /// The range must come from `dirty_range`, and must not exceed the limit in the checkpoint on disk.
     pub fn begin_compaction(
         &self,
         planned: &DirtyRange,

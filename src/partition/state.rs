@@ -355,6 +355,13 @@ impl Partition {
         [state.role.high_watermark(), log.recovery_point(), log.log_start(), log.cleaned_to()]
     }
 
+    /// Returns the offset below which records may be compacted while a checkpoint has this recovery point.
+    pub(crate) fn may_compact_to(&self, recovery_point: Offset) -> Offset {
+        let state = self.lock();
+        let compacted_to = state.log.compacted_to();
+        if state.settings.cleanup.compact.is_some() { compacted_to.max(recovery_point) } else { compacted_to }
+    }
+
     /// Returns what a checkpoint saves about this range of flushed records, so that a recovery can check them.
     pub(crate) fn summarize(&self, flushed: Range<Offset>) -> (TxnIndexCount, Fingerprint) {
         let state = self.lock();

@@ -150,7 +150,7 @@ async fn begin_pass(
             if !broker.storage().check_checkpoint(disk, written) {
                 return Ok(None);
             }
-            let Some(limit) = log_dirs.checkpointed_recovery_point(disk, &partition) else { return Ok(None) };
+            let Some(limit) = log_dirs.compaction_limit(disk, &partition) else { return Ok(None) };
             partition.begin_compaction(&DirtyRange { until: limit.min(current.until), ..current }, key_bytes)
         };
         worker.call(begin).await

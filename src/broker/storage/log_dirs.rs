@@ -571,8 +571,8 @@ impl LogDirs {
         self.write_locked(disk, &guard)
     }
 
-    /// Makes sure that a disk's checkpoint has what a compaction pass needs: a recovery point of at least `needed`, and
-    /// the partition's note of the compaction. Blocks on disk I/O.
+    /// Makes sure that a disk's checkpoint has what a compaction pass needs: a limit of at least `needed`, and the
+    /// partition's note of the compaction. Blocks on disk I/O.
     ///
     /// A write costs as much for one replica as for all, so it includes all. Later calls for other replicas then need
     /// no write, if their records were flushed before this one.
@@ -581,19 +581,19 @@ impl LogDirs {
         let index = partition.saved_start().outdated_before;
         let saved_index = self.catalog().used_by(partition).map(|(_, entry)| entry.offsets.start.outdated_before);
         let has_note = saved_index == Some(index);
-        if has_note && self.checkpointed_recovery_point(disk, partition).is_some_and(|saved| saved >= needed) {
+        if has_note && self.compaction_limit(disk, partition).is_some_and(|saved| saved >= needed) {
             return self.dirs[disk].check_usable();
         }
         self.checkpoint(disk, self.replicas_on(disk).iter())
     }
 
-    /// Returns the recovery point that a disk's checkpoint file is known to have for an open replica on that disk.
+    /// Returns the offset up to which a disk's checkpoint file allows the compaction of an open replica on that disk.
     /// Waits for a checkpoint that is being written.
-    pub fn checkpointed_recovery_point(&self, disk: DiskIndex, partition: &Partition) -> Option<Offset> {
+    pub fn compaction_limit(&self, disk: DiskIndex, partition: &Partition) -> Option<Offset> {
         let dir = &self.dirs[disk];
         let _guard = dir.lock_checkpoint();
         let id = self.catalog().used_by(partition).filter(|(_, entry)| entry.disk == disk).map(|(id, _)| id)?;
-        let saved = dir.recovery_points.lock();
+        let saved = dir.compaction_limits.lock();
         let position = saved.binary_search_by_key(&id, |(copy, _)| *copy).ok()?;
         Some(saved[position].1)
     }
@@ -616,9 +616,9 @@ impl LogDirs {
 
         let stamp = self.stamp().clone();
         let text = checkpoint::encode(&stamp, entries.iter().map(|(_, entry)| entry), &starts);
-        dir.recovery_points.lock().clear();
+        dir.compaction_limits.lock().clear();
         dir.write_checkpoint(&text).inspect_err(|_| self.catalog().mark_dirty(disk))?;
-        dir.recovery_points.lock().extend(entries.iter().map(|(id, entry)| (*id, entry.offsets.recovery_point)));
+        dir.compaction_limits.lock().extend(entries.iter().map(|(id, entry)| (*id, entry.offsets.compaction_limit())));
         Ok(())
     }
 

@@ -184,10 +184,10 @@ impl Log {
         self.cleaned_to = self.cleaned_to.min(offset);
     }
 
-    /// Treats all inactive segments as possibly compacted. Call this after opening a compacted topic's log, because the
+    /// Treats the inactive segments below `offset` as possibly compacted. Call this after opening a log, because the
     /// checkpoint does not record how far an interrupted compaction pass got.
-    pub(crate) fn assume_compacted(&mut self) {
-        self.cleaning_to = self.cleaning_to.max(self.active_base());
+    pub(crate) fn assume_compacted_to(&mut self, offset: Offset) {
+        self.cleaning_to = self.cleaning_to.max(offset.min(self.active_base()));
     }
 
     /// Records how far the log is compacted after a finished pass, and returns whether that offset advanced. Does

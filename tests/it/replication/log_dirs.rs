@@ -24,6 +24,7 @@ use dohle::replication_rules::{EpochEnd, StreamId};
 use futures_util::FutureExt;
 use tempfile::TempDir;
 
+use self::compacted::compacted_settings;
 use super::AckCounter;
 use super::cluster::{batch, flush, settings};
 use super::node::{
@@ -273,6 +274,7 @@ fn one_checkpoint_serves_the_compaction_of_all_flushed_logs() {
     let node = Setup::new(root.path(), &["a"]).start(dohle::host::world(), &image);
     let partitions = node.partitions.all();
     for partition in &partitions {
+        partition.configure(compacted_settings(), &TargetRole::Wait).unwrap();
         lead_and_append(partition, 0, 3);
         flush(partition);
     }
@@ -285,7 +287,7 @@ fn one_checkpoint_serves_the_compaction_of_all_flushed_logs() {
         lead_and_append(partition, 1, 1);
         flush(partition);
         node.log_dirs.checkpoint_through(0, partition, Offset(3)).unwrap();
-        assert!(node.log_dirs.checkpointed_recovery_point(0, partition) >= Some(Offset(3)));
+        assert!(node.log_dirs.compaction_limit(0, partition) >= Some(Offset(3)));
         writes += usize::from(std::fs::remove_file(&file).is_ok());
     }
     assert_eq!((partitions.len(), writes), (20, 1));
@@ -296,9 +298,10 @@ fn a_recovery_point_counts_for_compaction_only_once_it_is_written() {
     let machine = new_machine(1);
     let node = start_simulated(&machine, &image_of(TOPIC, NAME, leaderless()));
     let partition = node.replica(TOPIC);
+    partition.configure(compacted_settings(), &TargetRole::Wait).unwrap();
     lead_and_append(&partition, 0, 3);
     flush(&partition);
-    let saved = || node.log_dirs.checkpointed_recovery_point(0, &partition);
+    let saved = || node.log_dirs.compaction_limit(0, &partition);
 
     machine.disk.fail_next(DiskOp::Open);
     assert!(node.log_dirs.checkpoint_through(0, &partition, Offset(3)).is_err());

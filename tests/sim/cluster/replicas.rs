@@ -160,7 +160,8 @@ pub fn count_compacted(hosts: &[NodeHost], topic: &str) -> usize {
             if path.ends_with("checkpoint") {
                 for row in std::str::from_utf8(bytes).unwrap_or_default().lines() {
                     let fields: Vec<&str> = row.split(' ').collect();
-                    let is_compacted = fields.get(CLEANED_TO_FIELD).is_some_and(|offset| *offset != "0");
+                    let cleaned_to = fields.get(CLEANED_TO_FIELD).and_then(|field| field.split('/').next());
+                    let is_compacted = cleaned_to.is_some_and(|offset| offset != "0");
                     compacted += usize::from(fields[0] == topic && is_compacted);
                 }
             }

@@ -94,7 +94,10 @@ pub(super) struct SavedOffsets {
     pub log_start: Offset,
     pub recovery_point: Offset,
     pub high_watermark: Offset,
+    /// The offset up to which compaction passes have finished.
     pub cleaned_to: Offset,
+    /// The offset below which compaction may have removed records, or may do so before the next checkpoint.
+    pub compacted_to: Offset,
     /// The start of a partition that is or was tiered, which the log's own files do not show.
     pub start: SavedStart,
     pub txn_indexes: TxnIndexCount,
@@ -106,8 +109,17 @@ impl SavedOffsets {
     pub fn of(partition: &Partition) -> Self {
         let [high_watermark, recovery_point, log_start, cleaned_to] = partition.checkpoint();
         let (txn_indexes, fingerprint) = partition.summarize(log_start..recovery_point);
+        let compacted_to = partition.may_compact_to(recovery_point);
         let start = partition.saved_start();
-        Self { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes, fingerprint }
+        Self { log_start, recovery_point, high_watermark, cleaned_to, compacted_to, start, txn_indexes, fingerprint }
+    }
+
+    /// Returns the offset up to which a compaction pass may go once these offsets are durable.
+    ///
+    /// Recovery must know about every record that a pass removes. It takes any defect above the recovery point for a
+    /// torn write, and the topic's settings no longer show earlier passes if compaction has been switched off.
+    pub fn compaction_limit(&self) -> Offset {
+        self.recovery_point.min(self.compacted_to)
     }
 
     /// Lowers the recovery point to `offset`, unless it is lower already.

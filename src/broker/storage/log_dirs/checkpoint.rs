@@ -4,7 +4,7 @@
 //! cluster <identity>
 //! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash> [<broker id>...]
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
-//!     <high watermark> <cleaned to> <start> <its epoch> <phase>[@<origin of the start>]
+//!     <high watermark> <cleaned to>[/<compacted to>] <start> <its epoch> <phase>[@<origin of the start>]
 //!     <aborts in sealed segments> <aborts in the last segment> <bytes in sealed segments>[/<last checksum>]
 //!     <origin> <end epoch>/<end offset>/<bytes> [start-unknown] [import-pending]
 //! <topic id> <partition> <start> <its epoch> <phase>@<origin of the start>
@@ -13,6 +13,8 @@
 //!
 //! Each copy of a log has one line. Its origin and its end are `-` while the log is open. The file is replaced as a
 //! whole, so the offsets and states in it always belong together.
+//!
+//! The offset below which compaction may have removed records is left out if it equals the cleaned offset.
 //!
 //! The phase is `local`, `tiered` or `was-tiered`. If the segment lists from before a metadata index are outdated, a
 //! colon and that index follow.
@@ -93,9 +95,20 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
     let name = if entry.name.contains(char::is_whitespace) { "?" } else { &entry.name };
     write!(text, "{name} {partition} {topic} {generation} {} {shutdown}", entry.state.name())?;
 
-    let SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes, fingerprint } =
-        entry.offsets;
+    let SavedOffsets {
+        log_start,
+        recovery_point,
+        high_watermark,
+        cleaned_to,
+        compacted_to,
+        start,
+        txn_indexes,
+        fingerprint,
+    } = entry.offsets;
     write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to}")?;
+    if compacted_to != cleaned_to {
+        write!(text, "/{compacted_to}")?;
+    }
     encode_start(text, start, entry.start_origin)?;
     write!(text, " {} {} {}", txn_indexes.sealed, txn_indexes.in_last, fingerprint.sealed_bytes)?;
     if let Some(checksum) = fingerprint.last_checksum {
@@ -205,14 +218,21 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     entry.state = LogState::named(state)?;
     entry.shutdown = SHUTDOWNS.iter().find(|(_, name)| name == shutdown)?.0;
 
-    let offsets: Vec<Offset> = offsets.iter().map(|offset| offset.parse().ok().map(Offset)).collect::<Option<_>>()?;
-    let [log_start, recovery_point, high_watermark, cleaned_to, start] = offsets[..] else { return None };
-    let (start, start_origin) = parse_start(start, leader_epoch, tier)?;
+    let [log_start, recovery_point, high_watermark, compaction, start] = *offsets else { return None };
+    let (cleaned_to, compacted_to) = compaction.split_once('/').unwrap_or((compaction, compaction));
+    let (start, start_origin) = parse_start(parse_offset(start)?, leader_epoch, tier)?;
     entry.start_origin = start_origin;
     let txn_indexes = TxnIndexCount { sealed: sealed.parse().ok()?, in_last: in_last.parse().ok()? };
-    let fingerprint = parse_fingerprint(fingerprint)?;
-    entry.offsets =
-        SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, start, txn_indexes, fingerprint };
+    entry.offsets = SavedOffsets {
+        log_start: parse_offset(log_start)?,
+        recovery_point: parse_offset(recovery_point)?,
+        high_watermark: parse_offset(high_watermark)?,
+        cleaned_to: parse_offset(cleaned_to)?,
+        compacted_to: parse_offset(compacted_to)?,
+        start,
+        txn_indexes,
+        fingerprint: parse_fingerprint(fingerprint)?,
+    };
     if *origin != "-" {
         entry.origin = Some(origin.parse().ok()?);
     }
@@ -222,6 +242,10 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
         entry.bytes = Some(bytes.parse().ok()?);
     }
     Some(entry)
+}
+
+fn parse_offset(text: &str) -> Option<Offset> {
+    text.parse().ok().map(Offset)
 }
 
 fn parse_fingerprint(text: &str) -> Option<Fingerprint> {
@@ -253,7 +277,7 @@ mod tests {
         let start = deletion.outdating(MetadataIndex(5));
         let fingerprint = Fingerprint { sealed_bytes: 90, last_checksum: Some(0xbeef) };
         let kept = Entry {
-            offsets: SavedOffsets { start, fingerprint, ..offsets },
+            offsets: SavedOffsets { start, fingerprint, cleaned_to: Offset(2), compacted_to: Offset(6), ..offsets },
             manifest: Manifest { is_import_pending: true, ..manifest },
             is_start_unknown: true,
             shutdown: LastShutdown::CleanStop,

@@ -47,9 +47,9 @@ pub(crate) struct Dir {
     checkpoint_lock: Mutex<()>,
     /// Held while a log is closed. During a stop, the disk's worker may want to close the same log.
     pub(super) close_lock: Mutex<()>,
-    /// The recovery points in the checkpoint file, sorted by copy. The list is empty after a failed write, which may
+    /// The compaction limits in the checkpoint file, sorted by copy. The list is empty after a failed write, which may
     /// have left either version of the file. It is used only under the checkpoint lock.
-    pub(super) recovery_points: Mutex<Vec<(CopyId, Offset)>>,
+    pub(super) compaction_limits: Mutex<Vec<(CopyId, Offset)>>,
     /// The reason that the directory failed, if it has.
     failure: OnceLock<Arc<str>>,
 }
@@ -74,7 +74,7 @@ impl Dir {
             spare_file_bytes: Mutex::default(),
             checkpoint_lock: Mutex::default(),
             close_lock: Mutex::default(),
-            recovery_points: Mutex::default(),
+            compaction_limits: Mutex::default(),
             failure: OnceLock::new(),
         }
     }

@@ -241,18 +241,18 @@ impl LogDirs {
         opened.log.set_cleaned_to(offsets.cleaned_to);
         opened.log.mark_dirty_from(offsets.recovery_point);
 
-        // If the topic is no longer compacted, the checkpointed offset stays as the only record of its earlier passes.
-        if request.settings.cleanup.compact.is_some() {
-            // An interrupted compaction pass may have removed records beyond the checkpointed offset.
-            opened.log.assume_compacted();
-
-            // That offset holds only for the segments that were checkpointed with it. An older version of a segment
-            // has values that compaction had removed, and they would outlive their tombstones.
-            let flushed = offsets.log_start..offsets.recovery_point;
-            if is_replaced || opened.log.fingerprint(flushed).sealed_bytes != offsets.fingerprint.sealed_bytes {
-                opened.log.mark_dirty_from(Offset(0));
-            }
+        // The cleaned offset holds only for the segments that were checkpointed with it. An older version of a segment
+        // has values that compaction had removed, and they would outlive their tombstones.
+        let flushed = offsets.log_start..offsets.recovery_point;
+        if is_replaced || opened.log.fingerprint(flushed).sealed_bytes != offsets.fingerprint.sealed_bytes {
+            opened.log.mark_dirty_from(Offset(0));
         }
+
+        // Passes may have removed records beyond the cleaned offset, even if compaction has been switched off since. A
+        // compacted topic does not rely on the checkpoint for that, because it may have been lost.
+        let is_compacted = request.settings.cleanup.compact.is_some();
+        let compacted_to = if is_compacted { opened.log.log_end() } else { offsets.compacted_to };
+        opened.log.assume_compacted_to(compacted_to);
 
         if let Some(cut) = &opened.truncated {
             let end = cut.end;

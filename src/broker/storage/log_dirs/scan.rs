@@ -497,6 +497,7 @@ fn assume_offsets(log_start: Offset, last_base: Offset) -> SavedOffsets {
         recovery_point: last_base,
         high_watermark: log_start,
         cleaned_to: log_start,
+        compacted_to: log_start,
         txn_indexes: TxnIndexCount::UNKNOWN,
         fingerprint: Fingerprint::UNKNOWN,
         ..SavedOffsets::default()

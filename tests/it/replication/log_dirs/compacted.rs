@@ -3,15 +3,20 @@
 use super::*;
 use crate::replication::cluster::{compact, compact_range};
 
-/// Starts a node that leads a compacted partition with four flushed records, each in its own segment.
-fn start_with_four_segments(dirs: &TestDirs) -> (Node, Arc<Partition>) {
+/// Returns the settings of a compacted topic with one batch in each segment.
+pub(super) fn compacted_settings() -> TopicSettings {
     let mut settings = settings();
-    settings.log.segment_bytes = 100; // one batch per segment
+    settings.log.segment_bytes = 100;
     settings.cleanup.compact =
         Some(CleanerConfig { min_dirty_ppm: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 0 });
+    settings
+}
+
+/// Starts a node that leads a compacted partition with four flushed records, each in its own segment.
+fn start_with_four_segments(dirs: &TestDirs) -> (Node, Arc<Partition>) {
     let node = dirs.start(1);
     let partition = node.replica(TOPIC);
-    partition.configure(settings, &TargetRole::Wait).unwrap();
+    partition.configure(compacted_settings(), &TargetRole::Wait).unwrap();
     lead_and_append(&partition, 0, 4);
     flush(&partition);
     (node, partition)
@@ -151,9 +156,15 @@ fn segments_that_were_restored_from_before_a_pass_are_dirty() {
     assert_eq!((recovered.end, recovered.cleaned_to), (Offset(7), Offset(0)));
 }
 
-/// No pass would raise the offset again, and an unclean election needs it to decide whether to copy the whole log.
+/// Starts a node whose topic is no longer compacted, and returns whether a divergence at offset 2 empties its log.
+fn is_recopied_without_compaction(dirs: &TestDirs) -> bool {
+    let node = dirs.start(1);
+    diverge_at(&node.replica(TOPIC), Offset(2));
+    take_effects(&node).iter().any(|effect| matches!(effect, PartitionEffect::ResetLog(..)))
+}
+
 #[test]
-fn a_log_that_is_no_longer_compacted_keeps_its_compacted_offset_after_a_crash() {
+fn a_log_that_must_be_scanned_again_is_recopied_after_compaction_is_switched_off() {
     let dirs = TestDirs::new();
     let (node, partition) = start_with_four_segments(&dirs);
     compact(&partition);
@@ -161,5 +172,40 @@ fn a_log_that_is_no_longer_compacted_keeps_its_compacted_offset_after_a_crash() 
 
     // This seals the last segment, so the checkpoint no longer has the size of the sealed ones.
     partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap();
-    assert_eq!(dirs.start(1).replica(TOPIC).log_ends().cleaned_to, Offset(3));
+    let node = dirs.setup.start(dohle::host::world(), &compacted_image());
+    assert_eq!(node.replica(TOPIC).log_ends().cleaned_to, Offset(0));
+    node.checkpoint();
+
+    // The first start without compaction also writes a checkpoint, which must not forget the earlier passes.
+    dirs.start(1).checkpoint();
+    assert!(is_recopied_without_compaction(&dirs));
+}
+
+#[test]
+fn a_log_whose_pass_was_not_checkpointed_is_recopied_after_compaction_is_switched_off() {
+    let dirs = TestDirs::new();
+    let (node, partition) = start_with_four_segments(&dirs);
+
+    // A checkpoint from before the topic was compacted has the recovery point, but does not allow a pass.
+    partition.configure(settings(), &sole_leader(0)).unwrap();
+    node.checkpoint();
+    partition.configure(compacted_settings(), &sole_leader(0)).unwrap();
+    node.log_dirs.checkpoint_through(0, &partition, Offset(3)).unwrap();
+    compact(&partition);
+
+    assert!(is_recopied_without_compaction(&dirs));
+}
+
+#[test]
+fn a_log_that_was_never_compacted_is_only_truncated() {
+    let dirs = TestDirs::new();
+    let node = dirs.start(1);
+    let partition = node.replica(TOPIC);
+    let settings = TopicSettings { cleanup: settings().cleanup, ..compacted_settings() };
+    partition.configure(settings, &TargetRole::Wait).unwrap();
+    lead_and_append(&partition, 0, 4);
+    flush(&partition);
+    node.checkpoint();
+
+    assert!(!is_recopied_without_compaction(&dirs));
 }
