@@ -67,7 +67,7 @@ pub struct Log {
     pub(super) flushed_checksum: Option<u32>,
     /// The offset up to which the log has been compacted.
     pub(super) cleaned_to: Offset,
-    /// The offset up to which compaction, including an unfinished pass, may have rewritten the log.
+    /// The offset up to which compaction may have rewritten the log, including an unfinished pass or a leader's.
     pub(super) cleaning_to: Offset,
     /// The base offsets of compacted segments that are about to replace the originals.
     pub(super) staged: Vec<Offset>,

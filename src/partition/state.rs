@@ -359,7 +359,12 @@ impl Partition {
     pub(crate) fn may_compact_to(&self, recovery_point: Offset) -> Offset {
         let state = self.lock();
         let compacted_to = state.log.compacted_to();
-        if state.settings.cleanup.compact.is_some() { compacted_to.max(recovery_point) } else { compacted_to }
+        if state.settings.cleanup.compact.is_none() {
+            return compacted_to;
+        }
+
+        // A pass covers only segments that are flushed and sealed.
+        compacted_to.max(recovery_point.min(state.log.active_base()))
     }
 
     /// Returns what a checkpoint saves about this range of flushed records, so that a recovery can check them.

@@ -49,6 +49,15 @@ pub struct DataHeader {
     pub stream: StreamId,
     pub leader_epoch: LeaderEpoch,
     pub base_offset: Offset,
+    /// Compaction may have removed records from the batches because of newer ones below this offset. It is 0 otherwise.
+    pub compacted_to: Offset,
+}
+
+impl DataHeader {
+    /// Creates the header of batches that have not been compacted.
+    pub fn new(stream: StreamId, leader_epoch: LeaderEpoch, base_offset: Offset) -> Self {
+        Self { stream, leader_epoch, base_offset, compacted_to: Offset(0) }
+    }
 }
 
 /// The offsets that a leader sends to its followers.

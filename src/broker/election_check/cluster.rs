@@ -245,7 +245,7 @@ impl Cluster {
         let Replica { role: Role::Follower(follower), log, .. } = &mut self.replicas[position] else { return Ok(()) };
         let mut effects = Vec::new();
         follower.on_opened(stream, response, &*log, &mut effects);
-        let header = DataHeader { stream, leader_epoch, base_offset: log.end() };
+        let header = DataHeader::new(stream, leader_epoch, log.end());
         if follower.on_data(&header, &mut effects) == DataAction::Append {
             log.catch_up_with(leader_log);
             follower.on_appended(log.end(), watermarks, &mut effects);

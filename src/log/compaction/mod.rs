@@ -167,8 +167,8 @@ impl Log {
         self.cleaned_to
     }
 
-    /// Returns the offset below which compaction, including an unfinished pass, may have removed records. If an unclean
-    /// election truncates a follower below this offset, the follower must copy the whole log again.
+    /// Returns the offset below which compaction may have removed records, here or on the leader that sent them. If an
+    /// unclean election truncates a follower below this offset, the follower must copy the whole log again.
     pub(crate) fn compacted_to(&self) -> Offset {
         self.cleaned_to.max(self.cleaning_to)
     }
@@ -184,10 +184,10 @@ impl Log {
         self.cleaned_to = self.cleaned_to.min(offset);
     }
 
-    /// Treats the inactive segments below `offset` as possibly compacted. Call this after opening a log, because the
-    /// checkpoint does not record how far an interrupted compaction pass got.
+    /// Notes that records may have been removed because of newer ones below `offset`, before this log was opened or on
+    /// the leader from which it was copied.
     pub(crate) fn assume_compacted_to(&mut self, offset: Offset) {
-        self.cleaning_to = self.cleaning_to.max(offset.min(self.active_base()));
+        self.cleaning_to = self.cleaning_to.max(offset.min(self.log_end));
     }
 
     /// Records how far the log is compacted after a finished pass, and returns whether that offset advanced. Does

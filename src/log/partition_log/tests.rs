@@ -665,7 +665,7 @@ fn reopened_log_may_be_compacted_past_its_checkpoint() {
     let (mut log, ..) = open(&disk, LastShutdown::Crash, 0).expect("the log is intact");
     log.set_cleaned_to(Offset(1));
     assert_eq!(log.compacted_to(), Offset(1), "otherwise any truncation would force a full copy");
-    log.assume_compacted_to(log.log_end());
+    log.assume_compacted_to(log.active_base());
     let progress = (log.cleaned_to(), log.compacted_to());
     assert_eq!(progress, (Offset(1), Offset(2)), "compaction must resume at the checkpoint");
 }

@@ -25,6 +25,8 @@ const MAX_COMMITTED_TAIL_BYTES: usize = 64 * 1024;
 pub(crate) struct OutgoingData {
     pub leader_epoch: LeaderEpoch,
     pub base_offset: Offset,
+    /// See [`DataHeader::compacted_to`].
+    pub compacted_to: Offset,
     pub marks: Watermarks,
     /// Whole batches from `base_offset`. If they still have to be read from disk, the caller must call `mark_sent`
     /// after reading them.
@@ -160,10 +162,15 @@ impl Partition {
         let verifies_checksums = base_offset == open.opened_at && matches!(reading, LogRead::File(_));
         let check = ReadCheck { version: state.log.version(), verifies_checksums };
 
+        // A follower that copies compacted records must know that, as if it had compacted them itself. A reopened log
+        // only guesses the offset, and a guess that covered uncommitted records could empty a complete replica.
+        let compacted_to = state.log.compacted_to().min(marks.high_watermark);
+        let compacted_to = if base_offset < compacted_to { compacted_to } else { Offset(0) };
+
         // The records are only a placeholder, which `pull` replaces after it has read them without the lock.
         open.sent = marks;
         let records = ReadOutcome::Ready(LogSlice::empty(base_offset));
-        Ok(Some((reading, OutgoingData { leader_epoch, base_offset, marks, records, check })))
+        Ok(Some((reading, OutgoingData { leader_epoch, base_offset, compacted_to, marks, records, check })))
     }
 
     /// Returns the watermarks to send on `stream`, unless they have been sent or will be sent with records.
@@ -283,6 +290,7 @@ impl Partition {
             // at the log end (R4). Any others could make this log differ from the leader's.
             if follower.core.on_data(data, &mut follower.effects) == DataAction::Append {
                 let appended = state.log.append_as_follower(batches, moment.wall);
+                state.log.assume_compacted_to(data.compacted_to);
                 state.on_appended(self, appended, batches, marks, moment, effects)?;
             }
             Ok(())

@@ -391,7 +391,7 @@ impl Harness {
             "data" => {
                 let leader_epoch = LeaderEpoch(args.value_or("epoch", 1) as i32);
                 let base_offset = Offset(args.value_or("base", 0));
-                let data = DataHeader { stream: stream(), leader_epoch, base_offset };
+                let data = DataHeader::new(stream(), leader_epoch, base_offset);
                 if follower.on_data(&data, &mut effects) == DataAction::Append {
                     let end = Offset(args.value_or("to", base_offset.0));
                     self.epochs.log_end = end;

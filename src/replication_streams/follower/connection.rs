@@ -251,7 +251,8 @@ fn append_records(stream: StreamId, partition: &Arc<Partition>, data: proto::Dat
         all_cleaned_to: Offset(data.all_cleaned_to),
     };
     let batches = parse_batches(data.records, leader_epoch)?;
-    let data = DataHeader { stream, leader_epoch, base_offset: Offset(data.base_offset) };
+    let base_offset = Offset(data.base_offset);
+    let data = DataHeader { stream, leader_epoch, base_offset, compacted_to: Offset(data.compacted_to) };
     Ok(partition.on_data(&data, marks, &batches)?)
 }
 

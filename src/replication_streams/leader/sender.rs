@@ -110,6 +110,7 @@ struct OutgoingHeader {
     is_throttled: bool,
     leader_epoch: LeaderEpoch,
     base_offset: Offset,
+    compacted_to: Offset,
     marks: Watermarks,
 }
 
@@ -294,8 +295,8 @@ impl FrameSender {
         partition: &Arc<Partition>,
         pulled: OutgoingData,
     ) -> Option<OutgoingFrame> {
-        let OutgoingData { leader_epoch, base_offset, marks, records, check } = pulled;
-        let header = OutgoingHeader { is_throttled, leader_epoch, base_offset, marks };
+        let OutgoingData { leader_epoch, base_offset, compacted_to, marks, records, check } = pulled;
+        let header = OutgoingHeader { is_throttled, leader_epoch, base_offset, compacted_to, marks };
         match records {
             ReadOutcome::Ready(slice) if slice.size == 0 => {
                 self.marks.insert(handle, marks);
@@ -333,6 +334,7 @@ impl FrameSender {
             log_start: header.marks.log_start.0,
             saved_start: frames::encode_saved_start(header.marks.saved_start),
             all_cleaned_to: header.marks.all_cleaned_to.0,
+            compacted_to: header.compacted_to.0,
             records: Bytes::new(),
             extra_credit,
         };

@@ -275,7 +275,7 @@ fn one_checkpoint_serves_the_compaction_of_all_flushed_logs() {
     let partitions = node.partitions.all();
     for partition in &partitions {
         partition.configure(compacted_settings(), &TargetRole::Wait).unwrap();
-        lead_and_append(partition, 0, 3);
+        lead_and_append(partition, 0, 4);
         flush(partition);
     }
 
@@ -299,7 +299,7 @@ fn a_recovery_point_counts_for_compaction_only_once_it_is_written() {
     let node = start_simulated(&machine, &image_of(TOPIC, NAME, leaderless()));
     let partition = node.replica(TOPIC);
     partition.configure(compacted_settings(), &TargetRole::Wait).unwrap();
-    lead_and_append(&partition, 0, 3);
+    lead_and_append(&partition, 0, 4);
     flush(&partition);
     let saved = || node.log_dirs.compaction_limit(0, &partition);
 
@@ -545,7 +545,7 @@ fn a_follower_flushes_while_a_reassignment_adds_it() {
         let mut copied = batch(0, 1, 10);
         copied.assign(zero, leader_epoch);
         let marks = Watermarks::new(Offset(1), zero);
-        partition.on_data(&DataHeader { stream, leader_epoch, base_offset: zero }, marks, &[copied]).unwrap();
+        partition.on_data(&DataHeader::new(stream, leader_epoch, zero), marks, &[copied]).unwrap();
         let flushes = take_effects(&node).iter().any(|effect| matches!(effect, PartitionEffect::Flush(_)));
         assert_eq!(flushes, is_being_added);
     }
@@ -557,7 +557,7 @@ fn leadership(leader_epoch: LeaderEpoch) -> Leadership {
 }
 
 /// Makes a partition follow a leader that was elected uncleanly in epoch 1, and whose log diverges at `end`.
-fn diverge_at(partition: &Arc<Partition>, end: Offset) {
+pub(super) fn diverge_at(partition: &Arc<Partition>, end: Offset) {
     let leadership = Leadership { unclean_epoch: Some(LeaderEpoch(1)), ..leadership(LeaderEpoch(1)) };
     partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
     partition.open(StreamId(1), Arc::new(AckCounter::default())).expect("the replica is a follower");
@@ -691,7 +691,7 @@ fn a_follower_that_finds_no_file_descriptor_pauses_and_then_reopens_its_stream()
     take_effects(&node);
 
     machine.disk.fail_next(DiskOp::Open);
-    let appended = partition.on_data(&DataHeader { stream, leader_epoch, base_offset: Offset(7) }, marks, &[sent]);
+    let appended = partition.on_data(&DataHeader::new(stream, leader_epoch, Offset(7)), marks, &[sent]);
     assert_eq!(appended, Err(PartitionError::OutOfResources));
     assert!(open(StreamId(3)).is_none());
     let effects = Vec::from(node.context.effects.next().now_or_never().expect("no effects are queued"));

@@ -473,6 +473,14 @@ fn a_new_follower_copies_a_compacted_log_with_its_gaps() {
     cluster.broker(1).produce_committed(0, 1, 10);
     cluster.converge(0, 1);
     assert_eq!(cluster.broker(2).end_offset(0), Offset(202));
+
+    // The follower has not compacted anything itself, but it must know how far the leader had.
+    let follower = cluster.broker(2).partition(0);
+    let compacted_to = leader.log_ends().cleaned_to;
+    cluster.kill(NodeId(1));
+    log_dirs::diverge_at(&follower, compacted_to.plus(-1));
+    wait_until("the follower has emptied or truncated its log", || follower.log_ends().end < compacted_to);
+    assert_eq!(follower.log_ends().end, Offset(0));
 }
 
 /// A compaction pass can make no progress, for example when it reaches a transaction that ends in the active segment.

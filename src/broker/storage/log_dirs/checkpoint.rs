@@ -171,7 +171,7 @@ pub(super) fn parse(path: &Path, bytes: &[u8], disk: DiskIndex) -> Result<Checkp
 fn parse_start_without_copy(line: &str) -> Option<((PartitionKey, BootstrapId), SavedStart)> {
     let [topic, index, offset, leader_epoch, tiering] = line.split(' ').collect::<Vec<_>>()[..] else { return None };
     let key = (topic.parse().ok()?, PartitionIndex(index.parse().ok()?));
-    let (start, origin) = parse_start(Offset(offset.parse().ok()?), leader_epoch, tiering)?;
+    let (start, origin) = parse_start(parse_offset(offset)?, leader_epoch, tiering)?;
     Some(((key, origin?), start))
 }
 
@@ -237,7 +237,7 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
         entry.origin = Some(origin.parse().ok()?);
     }
     if let [epoch, offset, bytes] = end.split('/').collect::<Vec<_>>()[..] {
-        let end = LogEnd { epoch: LeaderEpoch(epoch.parse().ok()?), offset: Offset(offset.parse().ok()?) };
+        let end = LogEnd { epoch: LeaderEpoch(epoch.parse().ok()?), offset: parse_offset(offset)? };
         entry.end = Some(EndEstimate::exactly(end));
         entry.bytes = Some(bytes.parse().ok()?);
     }

@@ -250,9 +250,13 @@ impl LogDirs {
 
         // Passes may have removed records beyond the cleaned offset, even if compaction has been switched off since. A
         // compacted topic does not rely on the checkpoint for that, because it may have been lost.
-        let is_compacted = request.settings.cleanup.compact.is_some();
-        let compacted_to = if is_compacted { opened.log.log_end() } else { offsets.compacted_to };
-        opened.log.assume_compacted_to(compacted_to);
+        //
+        // The last segment can have compacted records only from a leader, and those were committed.
+        let limit = opened.log.active_base().max(offsets.high_watermark);
+        opened.log.assume_compacted_to(offsets.compacted_to.min(limit));
+        if request.settings.cleanup.compact.is_some() {
+            opened.log.assume_compacted_to(opened.log.active_base());
+        }
 
         if let Some(cut) = &opened.truncated {
             let end = cut.end;

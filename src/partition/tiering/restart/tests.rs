@@ -81,7 +81,7 @@ impl Replica {
         replica.follow();
         replica.open().unwrap();
         replica.accept(Offset(0));
-        let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset: Offset(0) };
+        let header = DataHeader::new(STREAM, EPOCH, Offset(0));
         let marks = Watermarks::new(Offset(0), Offset(0));
         replica.partition.on_data(&header, marks, &batches).unwrap();
         replica.partition.flush(|_| {}).unwrap();
@@ -253,7 +253,7 @@ fn replica_with_tail(deleted_epoch: LeaderEpoch, epochs: &[LeaderEpoch]) -> Repl
         let mut tail = batch(ProducerId(8), number);
         tail.assign(base_offset, *epoch);
         replica.partition.lock().log.roll(WallMillis(0)).unwrap();
-        let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset };
+        let header = DataHeader::new(STREAM, EPOCH, base_offset);
         let marks = Watermarks::new(base_offset.plus(1), REMOTE_END);
         replica.partition.on_data(&header, marks, &[tail]).unwrap();
     }
@@ -268,7 +268,7 @@ fn replica_with_gap(before: LeaderEpoch, after: LeaderEpoch, start: Offset) -> R
     let replica = Replica::with_records(before, batches(PRODUCER, 1));
     let mut tail = batch(ProducerId(8), 0);
     tail.assign(Offset(5), after);
-    let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset: Offset(1) };
+    let header = DataHeader::new(STREAM, EPOCH, Offset(1));
     replica.partition.on_data(&header, Watermarks::new(Offset(6), start), &[tail]).unwrap();
     replica
 }
@@ -296,7 +296,7 @@ fn a_crash_before_the_local_start_is_checkpointed_does_not_look_like_a_divergenc
     replica.partition.lock().log.roll(WallMillis(0)).unwrap();
     let mut tail = batch(PRODUCER, 4);
     tail.assign(REMOTE_END, REMOTE_EPOCH);
-    let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset: REMOTE_END };
+    let header = DataHeader::new(STREAM, EPOCH, REMOTE_END);
     let marks = Watermarks::new(Offset(5), REMOTE_END);
     replica.partition.on_data(&header, marks, &[tail]).unwrap();
     replica.partition.lock().log.store_epochs();
@@ -363,7 +363,7 @@ fn a_restore_indexes_the_abort_of_a_transaction_that_began_in_the_store() {
             batch.assign(Offset(offset), TAIL_EPOCH);
         }
         let mut replica = replica_without_snapshots(1);
-        let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset: Offset(5) };
+        let header = DataHeader::new(STREAM, EPOCH, Offset(5));
         let marks = Watermarks::new(Offset(5), REMOTE_END);
         replica.partition.on_data(&header, marks, &tail).unwrap();
         replica.partition.lock().log.remove_snapshots(|_| true).unwrap();

@@ -59,7 +59,7 @@ impl World {
             return;
         }
         stream.sending = Some((leader_epoch, from.plus(entries.len() as i64)));
-        let data = DataHeader { stream: id, leader_epoch, base_offset: from };
+        let data = DataHeader::new(id, leader_epoch, from);
         stream.to_follower.push_back(ToFollower::Data { data, entries, watermarks });
     }
 

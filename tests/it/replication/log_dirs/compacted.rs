@@ -91,7 +91,7 @@ fn a_new_copy_of_a_compacted_log_is_dirty_even_after_a_crash() {
     partition.on_opened(stream, OpenResponse::Ok { high_watermark: Offset(2), log_start: Offset(0) }, Vec::new());
     let mut copied = batch(0, 2, 10);
     copied.assign(Offset(0), LeaderEpoch(0));
-    let header = DataHeader { stream, leader_epoch: LeaderEpoch(1), base_offset: Offset(0) };
+    let header = DataHeader::new(stream, LeaderEpoch(1), Offset(0));
     partition.on_data(&header, marks, &[copied]).unwrap();
 
     let recovered = dirs.start(1).replica(TOPIC).log_ends();
@@ -208,4 +208,63 @@ fn a_log_that_was_never_compacted_is_only_truncated() {
     node.checkpoint();
 
     assert!(!is_recopied_without_compaction(&dirs));
+}
+
+/// Starts a node that has copied offsets 2 and 3 of a log. Its leader had removed the records before them because of
+/// newer ones below `compacted_to`.
+fn start_with_copy(dirs: &TestDirs, compacted_to: Offset, high_watermark: Offset) -> Node {
+    let node = dirs.setup.start(dohle::host::world(), &compacted_image());
+    let partition = node.replica(TOPIC);
+
+    let stream = StreamId(1);
+    let epoch = LeaderEpoch(0);
+    partition.apply_role(&TargetRole::Follow(leadership(epoch))).unwrap();
+    partition.open(stream, Arc::new(AckCounter::default())).unwrap();
+    partition.on_opened(stream, OpenResponse::Ok { high_watermark, log_start: Offset(0) }, Vec::new());
+
+    let mut copied = [batch(0, 1, 10), batch(0, 1, 10)];
+    copied[0].assign(Offset(2), epoch);
+    copied[1].assign(Offset(3), epoch);
+    let header = DataHeader { compacted_to, ..DataHeader::new(stream, epoch, Offset(0)) };
+    partition.on_data(&header, Watermarks::new(high_watermark, Offset(0)), &copied).unwrap();
+    node
+}
+
+/// The copied records are all in the last segment, which this replica's own passes never change.
+#[test]
+fn a_copy_of_compacted_records_is_recopied_after_an_unclean_election_even_if_reopened() {
+    for (compacted_to, is_recopied) in [(Offset(9), true), (Offset(4), true), (Offset(3), false)] {
+        let dirs = TestDirs::new();
+        start_with_copy(&dirs, compacted_to, Offset(9)).checkpoint();
+
+        let node = dirs.setup.start(dohle::host::world(), &compacted_image());
+        diverge_at(&node.replica(TOPIC), Offset(3));
+        let starts_over = take_effects(&node).iter().any(|effect| matches!(effect, PartitionEffect::ResetLog(..)));
+        assert_eq!(starts_over, is_recopied, "the leader had compacted to {compacted_to}");
+    }
+}
+
+/// The log is flushed into its last segment, which no pass can have changed.
+#[test]
+fn a_divergence_in_the_last_segment_of_a_reopened_log_is_only_truncated() {
+    let dirs = TestDirs::new();
+    let (node, _) = start_with_four_segments(&dirs);
+    node.checkpoint();
+
+    let node = dirs.start(1);
+    diverge_at(&node.replica(TOPIC), Offset(3));
+    assert!(take_effects(&node).iter().any(|effect| matches!(effect, PartitionEffect::Truncate(..))));
+}
+
+/// A reopened log guesses that its sealed segments are compacted, and a truncation can leave that guess in the last
+/// segment. If it outlived the next restart, the loss of uncommitted records would empty a complete replica.
+#[test]
+fn uncommitted_records_in_the_last_segment_do_not_count_as_compacted() {
+    let dirs = TestDirs::new();
+    let node = start_with_copy(&dirs, Offset(4), Offset(3));
+    node.checkpoint();
+
+    let node = dirs.setup.start(dohle::host::world(), &compacted_image());
+    diverge_at(&node.replica(TOPIC), Offset(3));
+    assert!(take_effects(&node).iter().any(|effect| matches!(effect, PartitionEffect::Truncate(..))));
 }
