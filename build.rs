@@ -18,6 +18,10 @@ use prost_build::Config;
 use protox::prost::Message;
 use protox::prost_reflect::prost_types::FileDescriptorSet;
 
+// Cargo compares only modification times, so a checkout could run the code of another one that shares its target
+// directory. Reading the checkout's path makes Cargo rebuild this script, and with it the crate, when the path changes.
+const _: Option<&str> = option_env!("CHECKOUT_PATH");
+
 /// Kafka's internal topics: the directory of their record schemas, and the name of the generated enum.
 const INTERNAL_TOPICS: [(&str, &str); 3] = [
     ("consumer_offsets", "OffsetsRecord"),

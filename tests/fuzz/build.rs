@@ -4,6 +4,9 @@ mod schemas;
 
 use std::{env, fs};
 
+// The main crate's build.rs explains this line.
+const _: Option<&str> = option_env!("CHECKOUT_PATH");
+
 fn main() {
     println!("cargo:rerun-if-changed=../../proto/kafka");
     let mut code = "match header.api {\n".to_owned();
