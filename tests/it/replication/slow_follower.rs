@@ -1,13 +1,18 @@
-//! Tests a leader with a follower that reads slowly. The follower uses tonic's generated client.
+//! Tests what a leader sends, mostly to a follower that reads slowly. The follower uses tonic's generated client.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use dohle::base::ids::NodeId;
+use dohle::base::ids::{LeaderEpoch, NodeId, Offset};
 use dohle::base::ledger::Owner;
 use dohle::grpc::replication::follower_frame::Frame as FollowerMessage;
 use dohle::grpc::replication::leader_frame::Frame as LeaderMessage;
 use dohle::grpc::replication::replication_client::ReplicationClient;
 use dohle::grpc::{Streaming, replication as proto};
+use dohle::partition::TargetRole;
+use dohle::replication_rules::StreamId;
+use dohle::replication_rules::effect::OpenResponse;
+use dohle::replication_rules::follower::{DataHeader, Leadership, Watermarks};
 use dohle::replication_rules::leader::Acks;
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt;
@@ -16,7 +21,8 @@ use tokio::sync::mpsc::{self, Sender};
 use tokio::time::{interval, timeout};
 use tonic::transport::Endpoint;
 
-use super::cluster::{CLUSTER, Cluster, TIMEOUT, TOPIC, block_on};
+use super::AckCounter;
+use super::cluster::{CLUSTER, Cluster, TIMEOUT, TOPIC, batch, block_on};
 
 /// The first byte of a connection for regular replication.
 const LIVE_LANE: u8 = 0xd1;
@@ -111,6 +117,46 @@ fn a_backlog_does_not_delay_the_high_watermark_of_another_partition() {
                 other => panic!("unexpected frame: {other:?}"),
             }
         }
+    });
+}
+
+/// Makes broker 1 copy four records in epoch 0, of which three are committed. All four count as compacted.
+fn copy_compacted_records(cluster: &Cluster) {
+    let partition = cluster.broker(1).partition(0);
+    let stream = StreamId(1);
+    let leader_epoch = LeaderEpoch(0);
+    let high_watermark = Offset(3);
+
+    // The leader is not registered, so the broker does not open a stream of its own.
+    let leader = NodeId(9);
+    let leadership = Leadership { leader, leader_epoch, unclean_epoch: None, is_being_added: false, is_in_isr: true };
+    partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
+    partition.open(stream, Arc::new(AckCounter::default())).expect("the replica is a follower");
+    partition.on_opened(stream, OpenResponse::Ok { high_watermark, log_start: Offset(0) }, Vec::new());
+
+    let mut copied = batch(0, 4, 10);
+    copied.assign(Offset(0), leader_epoch);
+    let header = DataHeader { compacted_to: Offset(4), ..DataHeader::new(stream, leader_epoch, Offset(0)) };
+    partition.on_data(&header, Watermarks::new(high_watermark, Offset(0)), &[copied]).unwrap();
+}
+
+/// A follower empties its log if an unclean election truncates records that count as compacted. The loss of records
+/// that were never committed must not have that effect.
+#[test]
+fn a_leader_does_not_report_uncommitted_records_as_compacted() {
+    let cluster = Cluster::new(2);
+    cluster.open(NodeId(1), 0);
+    copy_compacted_records(&cluster);
+    cluster.elect_on(NodeId(1), 0, 1, 1);
+
+    block_on(async {
+        let mut follower = TestFollower::connect(&cluster, u32::MAX).await;
+        let open = proto::Open { topic_id: TOPIC.0.0.to_vec().into(), leader_epoch: 1, ..Default::default() };
+        follower.sender.try_send(FollowerMessage::Open(open)).unwrap();
+        assert!(matches!(follower.next().await, LeaderMessage::Open(_)), "the leader should respond first");
+
+        let LeaderMessage::Data(data) = follower.next().await else { panic!("the leader should send records") };
+        assert_eq!(data.compacted_to, 3);
     });
 }
 
