@@ -158,6 +158,8 @@ pub enum Mutant {
     TombstoneNotAwaited,
     /// Planted bug: compaction removes a tombstone while another replica still has the value that it deletes.
     SlowCleanerIgnored,
+    /// Planted bug: a follower continues an old copy of a log, although tombstones that it lacks have expired.
+    OutdatedLogContinued,
     /// Planted bug: a starting node serves clients before its broker has the security stage that its controller has.
     StageAheadOfBroker,
     /// Planted bug: a leader accepts a marker from a coordinator that its metadata shows to be replaced.
@@ -191,7 +193,7 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    pub const ALL: [Self; 89] = [
+    pub const ALL: [Self; 90] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -266,6 +268,7 @@ impl Mutant {
         Self::AbsentMarkerDropped,
         Self::TombstoneNotAwaited,
         Self::SlowCleanerIgnored,
+        Self::OutdatedLogContinued,
         Self::StageAheadOfBroker,
         Self::ReplacedCoordinatorAccepted,
         Self::IsolatedCoordinatorWaits,

@@ -472,12 +472,6 @@ impl Partitions {
                 partition.mark_rebuilding();
             }
         }
-        if let Ok(OpenOutcome::Opened(partition)) = &opened
-            && settings.cleanup.compact.is_some()
-            && is_leftover(partition, assigned, me)
-        {
-            partition.require_fresh_copy();
-        }
         Some(opened)
     }
 
@@ -648,12 +642,6 @@ impl Partitions {
             }
         }
     }
-}
-
-/// Returns whether a log may be left over from an earlier assignment to this broker. Such a log must be fetched from
-/// scratch, because it may lack a transaction marker or tombstone that the leader has since compacted away.
-fn is_leftover(partition: &Partition, assigned: &Assigned, me: NodeId) -> bool {
-    assigned.is_copying_to(me) && partition.log_ends().end.0 > 0
 }
 
 fn log_failure(topic: &str, index: PartitionIndex, error: &dyn Display) {

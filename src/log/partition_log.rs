@@ -69,6 +69,9 @@ pub struct Log {
     pub(super) cleaned_to: Offset,
     /// The offset up to which compaction may have rewritten the log, including an unfinished pass or a leader's.
     pub(super) cleaning_to: Offset,
+    /// The offset below which tombstones and transaction markers may have expired. It can be past the end of a log
+    /// that is still being copied.
+    pub(super) expired_to: Offset,
     /// The base offsets of compacted segments that are about to replace the originals.
     pub(super) staged: Vec<Offset>,
     /// Counts truncations, so that a flush that overlapped a truncation does not advance the recovery point.
@@ -123,6 +126,7 @@ impl Log {
             flushed_checksum: None,
             cleaned_to: start,
             cleaning_to: start,
+            expired_to: Offset(0),
             staged: Vec::new(),
             generation: 0,
             swaps: 0,

@@ -159,6 +159,7 @@ impl Log {
         self.log_start = self.log_start.min(end);
         self.cleaned_to = self.cleaned_to.min(end);
         self.cleaning_to = self.cleaning_to.min(end);
+        self.expired_to = self.expired_to.min(end);
         self.tail.truncate(end);
         self.epochs.truncate_end(end);
 
@@ -233,6 +234,7 @@ impl Log {
         (self.log_start, self.log_end, self.recovery_point) = (offset, offset, offset);
         (self.last_checksum, self.flushed_checksum) = (None, None);
         (self.cleaned_to, self.cleaning_to) = (offset, offset);
+        self.expired_to = Offset(0);
         ignore_retriable(self.write_epochs())
     }
 

@@ -345,7 +345,7 @@ impl Partition {
             map_secret,
             config: rules,
             producers,
-            all_cleaned_to: state.all_cleaned_to(),
+            all_cleaned_to: state.all_cleaned_to().min(planned.expiry_limit),
             all_cleaned_at: WallMillis(wall.0 - all_cleaned_ms_ago),
         };
         Ok(Some(state.log.begin_compaction(&dirty, input)?))

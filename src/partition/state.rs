@@ -234,6 +234,10 @@ impl EpochLookup for LogEpochs<'_> {
     fn compacted_to(&self) -> Offset {
         self.0.compacted_to()
     }
+
+    fn expired_to(&self) -> Offset {
+        self.0.expired_to()
+    }
 }
 
 impl Partition {
@@ -365,6 +369,12 @@ impl Partition {
 
         // A pass covers only segments that are flushed and sealed.
         compacted_to.max(recovery_point.min(state.log.active_base()))
+    }
+
+    /// Returns the offset below which tombstones and transaction markers may have expired, for a checkpoint.
+    pub(crate) fn expired_to(&self) -> Offset {
+        let state = self.lock();
+        if state.pending_reset().is_some() { Offset(0) } else { state.log.expired_to() }
     }
 
     /// Returns what a checkpoint saves about this range of flushed records, so that a recovery can check them.

@@ -35,6 +35,8 @@ pub(crate) enum FollowerEffect {
     /// Warn that the next `Truncate` or `RestartAt` removes committed records, starting at `from`. The records before
     /// `diverged_at` will be copied from the leader again. The rest were lost in an unclean leader election.
     WarnCommittedTruncated { from: Offset, diverged_at: Offset, high_watermark: Offset },
+    /// Warn that the next `RestartAt` discards a log that ends before the leader's `expired_to` (R16).
+    WarnOutdated { log_end: Offset, expired_to: Offset },
     /// Send the follower's log offsets to the leader. If several `Ack`s are pending, sending the last is enough.
     Ack(Ack),
     /// The local high watermark advanced to this offset.
@@ -89,8 +91,9 @@ pub(crate) struct FollowerId {
 /// The leader's response to an [`OpenRequest`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OpenResponse {
-    /// The follower's log is a prefix of the leader's, so the leader starts sending data.
-    Ok { high_watermark: Offset, log_start: Offset },
+    /// The follower's log is a prefix of the leader's, so the leader starts sending data. Tombstones and transaction
+    /// markers below `expired_to` may be missing from that data (R16).
+    Ok { high_watermark: Offset, log_start: Offset, expired_to: Offset },
     /// The logs have diverged. They can match only up to the offset at which this epoch ends in the leader's log.
     Diverged(EpochEnd),
     /// The follower's log ends before the leader's log starts.
@@ -107,6 +110,13 @@ pub enum OpenResponse {
     StaleBrokerEpoch,
     /// The leader is waiting for the remote store, or the follower's metadata lacks an upload that it must know (T6).
     NotReady,
+}
+
+impl OpenResponse {
+    /// Creates the acceptance of a leader in whose log nothing has expired.
+    pub fn ok(high_watermark: Offset, log_start: Offset) -> Self {
+        Self::Ok { high_watermark, log_start, expired_to: Offset(0) }
+    }
 }
 
 /// A follower's acknowledgement, which reports its log offsets to the leader.

@@ -102,8 +102,6 @@ pub(crate) struct Follower {
     phase: Phase,
     /// How many times in a row the current leader has refused to open a replication stream.
     rejections: u32,
-    /// Whether this follower must discard its log and copy it from the leader before it joins the ISR.
-    needs_fresh_copy: bool,
     /// Whether this log replaces a lost one, and has not been in the ISR yet.
     is_rebuilding: bool,
 }
@@ -137,7 +135,6 @@ impl Follower {
             matched_epoch,
             phase,
             rejections: 0,
-            needs_fresh_copy: false,
             is_rebuilding: false,
         }
     }
@@ -145,12 +142,6 @@ impl Follower {
     /// Creates a follower from a replica that was the leader in `leader_epoch`.
     pub(super) fn after_leading(log: LogOffsets, high_watermark: Offset, leader_epoch: LeaderEpoch) -> Self {
         Self { matched_epoch: Some(leader_epoch), ..Self::new(log, high_watermark) }
-    }
-
-    /// Makes this follower discard its log and copy it from the leader. The discard waits until a leader confirms that
-    /// it has the same records, because this may be their only copy.
-    pub fn require_fresh_copy(&mut self) {
-        self.needs_fresh_copy = true;
     }
 
     /// Makes this follower report to every leader that it is being rebuilt, until it has joined the ISR.
@@ -162,8 +153,6 @@ impl Follower {
     pub fn follow(&mut self, leadership: Leadership, effects: &mut FollowerEffects) {
         let previous = self.leadership.replace(leadership);
 
-        // A replica that has joined the ISR can be elected, so it must no longer discard its log.
-        self.needs_fresh_copy &= leadership.is_being_added;
         self.is_rebuilding &= !leadership.is_in_isr;
 
         // A new leader may lack the end of this log, so the logs must be compared again. Nothing is truncated before
@@ -230,12 +219,15 @@ impl Follower {
         }
 
         match response {
-            // The leader has confirmed that it has everything in this log, so discarding the log loses nothing.
-            OpenResponse::Ok { log_start, .. } if self.needs_fresh_copy => {
+            OpenResponse::Ok { log_start, expired_to, .. } if self.is_outdated(expired_to, epochs) => {
+                // The leader has everything in this log and more committed records, so discarding it loses nothing. A
+                // crash could undo a restart at the log end, so such a log goes back to offset 0 first.
+                let log_start = if log_start < self.log.end { log_start } else { Offset(0) };
                 self.phase = Phase::Restarting(log_start);
+                effects.push(FollowerEffect::WarnOutdated { log_end: self.log.end, expired_to });
                 effects.push(FollowerEffect::RestartAt { log_start });
             }
-            OpenResponse::Ok { high_watermark, log_start } => {
+            OpenResponse::Ok { high_watermark, log_start, .. } => {
                 self.rejections = 0;
                 self.phase = Phase::Streaming(stream);
                 self.matched_epoch = self.leadership.map(|leadership| leadership.leader_epoch);
@@ -359,7 +351,6 @@ impl Follower {
     pub fn on_restarted(&mut self, log_start: Offset, effects: &mut FollowerEffects) {
         self.log = LogOffsets::new(log_start, log_start, log_start);
         self.high_watermark = log_start;
-        self.needs_fresh_copy = false;
         self.reopen(0, effects);
     }
 
@@ -396,6 +387,17 @@ impl Follower {
     /// would not learn of a new replica, so it knows of no such offset. See replication rule R15.
     pub fn all_cleaned_to(&self) -> Offset {
         if matches!(self.phase, Phase::Streaming(_)) { self.all_cleaned_to } else { Offset(0) }
+    }
+
+    /// Returns whether this log may have records whose tombstones or transaction markers have expired on the leader.
+    /// See replication rule R16.
+    fn is_outdated(&self, leader_expired_to: Offset, epochs: &dyn EpochLookup) -> bool {
+        // An unfinished copy can end earlier, because its records come from a log that was already compacted that far.
+        // That proves nothing after an unclean election, which may have put other tombstones at those offsets.
+        let is_history_in_doubt = self.missed_unclean_election(self.unclean_epoch(), epochs);
+        let current_to = if is_history_in_doubt { self.log.end } else { self.log.end.max(epochs.expired_to()) };
+        let has_records = self.log.log_start < self.log.end;
+        has_records && current_to < leader_expired_to && !Mutant::OutdatedLogContinued.is_enabled()
     }
 
     /// Decides where to truncate a log that has diverged from the leader's, and whether that truncation is safe. See

@@ -242,7 +242,11 @@ impl Leader {
             follower.resume_rebuild(self.log.end);
         }
         self.reevaluate(now, effects);
-        OpenResponse::Ok { high_watermark: self.high_watermark, log_start: self.log.log_start }
+
+        // R16: a log that has lost its checkpoint only guesses this offset. A follower that has all committed records
+        // may be elected, so it must never be emptied.
+        let expired_to = epochs.expired_to().min(self.high_watermark);
+        OpenResponse::Ok { high_watermark: self.high_watermark, log_start: self.log.log_start, expired_to }
     }
 
     /// Handles a follower's acknowledgement of its log offsets.

@@ -55,6 +55,9 @@
 //!   the start of its epoch. Producer sequences survive a change of leader (`leader.rs`, `producers.rs`).
 //! * **R15.** Followers report how far they have compacted their logs, and the leader sends them the minimum of all
 //!   replicas. Tombstones and transaction markers expire only below that offset (`leader.rs`, `log/compaction/`).
+//! * **R16.** Each log remembers the highest such offset, and a copy inherits it. A follower whose log ends before
+//!   the leader's offset copies the whole log again, because it can no longer get the tombstones and markers that
+//!   cancel its records. Such a log comes from a backup, a repaired disk or an earlier assignment (`follower.rs`).
 //!
 //! # Usage
 //!
@@ -167,6 +170,9 @@ pub trait EpochLookup {
 
     /// Returns the offset below which compaction may have removed superseded records.
     fn compacted_to(&self) -> Offset;
+
+    /// Returns the offset below which tombstones and transaction markers may have expired. See replication rule R16.
+    fn expired_to(&self) -> Offset;
 }
 
 /// A leader epoch and the first offset after it.

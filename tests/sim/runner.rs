@@ -611,6 +611,7 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::RolledBackMoveDeleted
         | Mutant::TombstoneNotAwaited
         | Mutant::SlowCleanerIgnored
+        | Mutant::OutdatedLogContinued
         | Mutant::StageAheadOfBroker
         | Mutant::RemovedLogGoesOn
         | Mutant::ReplacedCoordinatorAccepted

@@ -76,6 +76,10 @@ impl EpochLookup for Log {
     fn compacted_to(&self) -> Offset {
         Offset(0)
     }
+
+    fn expired_to(&self) -> Offset {
+        Offset(0)
+    }
 }
 
 #[derive(Clone)]

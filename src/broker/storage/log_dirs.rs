@@ -39,8 +39,8 @@ use crate::metadata::Image;
 use crate::metadata::nodes::Strays;
 use crate::metadata::saved_start::{SavedStart, SavedStarts};
 use crate::partition::{Partition, PartitionError};
-pub use catalog::DiskIndex;
 use catalog::{Catalog, CopyId, Entry, Place, SavedOffsets, User};
+pub use catalog::{CompactionLimit, DiskIndex};
 use checkpoint::RunStamp;
 pub(crate) use cordon::DiskContents;
 pub(crate) use dir::Dir;
@@ -581,15 +581,15 @@ impl LogDirs {
         let index = partition.saved_start().outdated_before;
         let saved_index = self.catalog().used_by(partition).map(|(_, entry)| entry.offsets.start.outdated_before);
         let has_note = saved_index == Some(index);
-        if has_note && self.compaction_limit(disk, partition).is_some_and(|saved| saved >= needed) {
+        if has_note && self.compaction_limit(disk, partition).is_some_and(|saved| saved.until >= needed) {
             return self.dirs[disk].check_usable();
         }
         self.checkpoint(disk, self.replicas_on(disk).iter())
     }
 
-    /// Returns the offset up to which a disk's checkpoint file allows the compaction of an open replica on that disk.
-    /// Waits for a checkpoint that is being written.
-    pub fn compaction_limit(&self, disk: DiskIndex, partition: &Partition) -> Option<Offset> {
+    /// Returns how far a disk's checkpoint file allows the compaction of an open replica on that disk. Waits for a
+    /// checkpoint that is being written.
+    pub fn compaction_limit(&self, disk: DiskIndex, partition: &Partition) -> Option<CompactionLimit> {
         let dir = &self.dirs[disk];
         let _guard = dir.lock_checkpoint();
         let id = self.catalog().used_by(partition).filter(|(_, entry)| entry.disk == disk).map(|(id, _)| id)?;
@@ -647,6 +647,7 @@ impl LogDirs {
             offsets.high_watermark = offsets.high_watermark.min(start);
             offsets.lower_recovery_point(Offset(0));
             offsets.log_start = start;
+            offsets.expired_to = Offset(0);
         })
     }
 

@@ -247,6 +247,7 @@ impl PartitionInner {
         // where their logs diverge, and an election ranks this log by it even if the epoch has no records.
         self.log.begin_epoch(assignment.leader_epoch)?;
         self.log.store_epochs_if_needed(self.role.high_watermark());
+        self.log.forget_expiry_past_end();
 
         let Role::Following(follower) = std::mem::replace(&mut self.role, Role::Changing) else {
             unreachable!("a replica that is not the leader must be a follower")

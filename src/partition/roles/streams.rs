@@ -63,7 +63,7 @@ impl Partition {
             let log_start = state.watermarks().log_start;
             let Role::Leading(leader) = &mut state.role else { return (OpenResponse::NotLeader, Vec::new()) };
             let opened = leader.core.on_open(from, open, &LogEpochs(&state.log), now, &mut leader.effects);
-            let OpenResponse::Ok { high_watermark, .. } = opened else { return (opened, Vec::new()) };
+            let OpenResponse::Ok { high_watermark, expired_to, .. } = opened else { return (opened, Vec::new()) };
 
             // The follower's log matches this one up to its end (R2), so sending starts there.
             leader.streams.push(LeaderStream {
@@ -79,7 +79,7 @@ impl Partition {
             // The follower does not request records. If it is behind, queue the stream now, because there may be no
             // further append to do so.
             state.notify_followers(self, effects);
-            (OpenResponse::Ok { high_watermark, log_start }, state.log.epochs_from(open.log_end))
+            (OpenResponse::Ok { high_watermark, log_start, expired_to }, state.log.epochs_from(open.log_end))
         })
     }
 
@@ -218,11 +218,6 @@ impl Partition {
         }
     }
 
-    /// Marks this replica's log to be discarded and copied again. The log is kept until a leader has a complete copy.
-    pub(crate) fn require_fresh_copy(&self) {
-        self.lock().follower().core.require_fresh_copy();
-    }
-
     /// Marks a newly opened log as the replacement of a lost one, so that its leaders can throttle the copy.
     pub(crate) fn mark_rebuilding(&self) {
         self.lock().follower().core.mark_rebuilding();
@@ -265,9 +260,12 @@ impl Partition {
                 let high_watermark = follower.core.high_watermark();
                 follower.core.on_opened(stream, opened, &LogEpochs(&state.log), &mut follower.effects);
 
-                // The response may be a rejection, or belong to an older stream. Its epochs describe the next records
-                // only if this stream is now running.
-                if follower.core.is_streaming_on(stream) {
+                // The response may be a rejection, or belong to an older stream. It describes the next records only if
+                // this stream is now running.
+                if let OpenResponse::Ok { expired_to, .. } = opened
+                    && follower.core.is_streaming_on(stream)
+                {
+                    state.log.inherit_expiry(expired_to);
                     state.log.expect_epochs(epochs);
                     state.log.store_epochs_if_needed(high_watermark);
                 }
@@ -367,8 +365,8 @@ impl PartitionInner {
                 self.on_high_watermark(committed, effects);
                 self.notify_followers(partition, effects);
             }
-            LeaderEffect::AllCleanedTo(_) => {
-                self.maintenance.all_cleaned_at = partition.context.now();
+            LeaderEffect::AllCleanedTo(offset) => {
+                self.on_all_cleaned(offset, partition.context.now());
                 self.notify_followers(partition, effects);
             }
             LeaderEffect::ProposeIsr(proposal) => {
@@ -424,6 +422,11 @@ impl PartitionInner {
                 records = high_watermark.0 - from.0, %from, %diverged_at, %high_watermark,
                 "truncating committed records after an unclean leader election"
             ),
+            FollowerEffect::WarnOutdated { log_end, expired_to } => tracing::warn!(
+                event = "log.outdated",
+                topic = %partition.name, partition = %partition.index, %log_end, %expired_to,
+                "copying a log again, because it lacks tombstones or transaction markers that may have expired"
+            ),
             FollowerEffect::Ack(ack) => effects.acknowledge(self.follower().acks.as_ref(), ack),
             // Producers from this replica's time as leader may still be waiting for a commit.
             FollowerEffect::HighWatermark(committed) => {
@@ -435,10 +438,15 @@ impl PartitionInner {
                     self.request_maintenance(partition, effects);
                 }
             }
-            FollowerEffect::AllCleanedTo(_) => self.maintenance.all_cleaned_at = partition.context.now(),
+            FollowerEffect::AllCleanedTo(offset) => self.on_all_cleaned(offset, partition.context.now()),
             FollowerEffect::SaveStart(start) => self.saved_start = self.saved_start.merge(start),
             FollowerEffect::Fault(fault) => effects.push(PartitionEffect::Fault(Arc::clone(partition), fault)),
         }
+    }
+
+    fn on_all_cleaned(&mut self, offset: Offset, now: Millis) {
+        self.maintenance.all_cleaned_at = now;
+        self.log.allow_expiry_to(offset);
     }
 
     fn follow_log_start(&mut self, log_start: Offset) {

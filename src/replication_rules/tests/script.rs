@@ -102,6 +102,7 @@ struct Epochs {
     starts: Vec<(LeaderEpoch, Offset)>,
     log_end: Offset,
     compacted_to: Offset,
+    expired_to: Offset,
 }
 
 impl EpochLookup for Epochs {
@@ -117,6 +118,10 @@ impl EpochLookup for Epochs {
 
     fn compacted_to(&self) -> Offset {
         self.compacted_to
+    }
+
+    fn expired_to(&self) -> Offset {
+        self.expired_to
     }
 }
 
@@ -205,12 +210,13 @@ impl Harness {
         }
     }
 
-    /// `replica end=20 [start=0] [flushed=20] [hw=0] [epochs=1@0,2@10] [compacted=0]`
+    /// `replica end=20 [start=0] [flushed=20] [hw=0] [epochs=1@0,2@10] [compacted=0] [expired=0]`
     fn replica(&mut self, args: &Args<'_>) {
         self.set_epochs(args);
         let end = args.value_or("end", 0);
         self.epochs.log_end = Offset(end);
         self.epochs.compacted_to = Offset(args.value_or("compacted", 0));
+        self.epochs.expired_to = Offset(args.value_or("expired", 0));
         let flushed_end = Offset(args.value_or("flushed", end));
         let log = LogOffsets::new(Offset(args.value_or("start", 0)), Offset(end), flushed_end);
         self.leader = None;
@@ -579,7 +585,11 @@ fn parse_open(args: &Args<'_>, leader_epoch: LeaderEpoch) -> (FollowerId, OpenRe
 fn parse_open_response(args: &Args<'_>) -> OpenResponse {
     let log_start = Offset(args.value_or("start", 0));
     match args.positional[2] {
-        "ok" => OpenResponse::Ok { high_watermark: Offset(args.value_or("hw", 0)), log_start },
+        "ok" => OpenResponse::Ok {
+            high_watermark: Offset(args.value_or("hw", 0)),
+            log_start,
+            expired_to: Offset(args.value_or("expired", 0)),
+        },
         "diverged" => OpenResponse::Diverged(EpochEnd {
             epoch: LeaderEpoch(args.value_or("epoch", -1) as i32),
             end: Offset(args.value_or("end", 0)),
@@ -596,7 +606,12 @@ fn parse_open_response(args: &Args<'_>) -> OpenResponse {
 
 fn opened_text(opened: &OpenResponse) -> String {
     match opened {
-        OpenResponse::Ok { high_watermark, log_start } => format!("ok hw={high_watermark} start={log_start}"),
+        OpenResponse::Ok { high_watermark, log_start, expired_to: Offset(0) } => {
+            format!("ok hw={high_watermark} start={log_start}")
+        }
+        OpenResponse::Ok { high_watermark, log_start, expired_to } => {
+            format!("ok hw={high_watermark} start={log_start} expired={expired_to}")
+        }
         OpenResponse::Diverged(end) => format!("diverged epoch={} end={}", end.epoch, end.end),
         OpenResponse::OutOfRange { log_start } => format!("out of range start={log_start}"),
         other => format!("{other:?}"),
@@ -622,6 +637,7 @@ fn follower_text(effect: &FollowerEffect) -> String {
         FollowerEffect::WarnCommittedTruncated { from, high_watermark, .. } => {
             format!("warn of {} committed records", high_watermark.0 - from.0)
         }
+        FollowerEffect::WarnOutdated { .. } => "warn of outdated log".to_owned(),
         FollowerEffect::RestartAt { log_start } => format!("restart at {log_start}"),
         FollowerEffect::HighWatermark(offset) => format!("high watermark {offset}"),
         FollowerEffect::LogStart(offset) => format!("log start {offset}"),

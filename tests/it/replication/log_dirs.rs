@@ -287,7 +287,7 @@ fn one_checkpoint_serves_the_compaction_of_all_flushed_logs() {
         lead_and_append(partition, 1, 1);
         flush(partition);
         node.log_dirs.checkpoint_through(0, partition, Offset(3)).unwrap();
-        assert!(node.log_dirs.compaction_limit(0, partition) >= Some(Offset(3)));
+        assert!(node.log_dirs.compaction_limit(0, partition).unwrap().until >= Offset(3));
         writes += usize::from(std::fs::remove_file(&file).is_ok());
     }
     assert_eq!((partitions.len(), writes), (20, 1));
@@ -301,7 +301,7 @@ fn a_recovery_point_counts_for_compaction_only_once_it_is_written() {
     partition.configure(compacted_settings(), &TargetRole::Wait).unwrap();
     lead_and_append(&partition, 0, 4);
     flush(&partition);
-    let saved = || node.log_dirs.compaction_limit(0, &partition);
+    let saved = || node.log_dirs.compaction_limit(0, &partition).map(|limit| limit.until);
 
     machine.disk.fail_next(DiskOp::Open);
     assert!(node.log_dirs.checkpoint_through(0, &partition, Offset(3)).is_err());
@@ -540,7 +540,7 @@ fn a_follower_flushes_while_a_reassignment_adds_it() {
         let leadership = Leadership { is_being_added, ..leadership(leader_epoch) };
         partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
         partition.open(stream, Arc::new(AckCounter::default())).expect("the replica is a follower");
-        partition.on_opened(stream, OpenResponse::Ok { high_watermark: zero, log_start: zero }, Vec::new());
+        partition.on_opened(stream, OpenResponse::ok(zero, zero), Vec::new());
 
         let mut copied = batch(0, 1, 10);
         copied.assign(zero, leader_epoch);
@@ -685,7 +685,7 @@ fn a_follower_that_finds_no_file_descriptor_pauses_and_then_reopens_its_stream()
     let open = |stream| partition.open(stream, Arc::new(AckCounter::default()));
     open(stream).expect("the replica is a follower");
     let marks = Watermarks::new(Offset(7), Offset(7));
-    partition.on_opened(stream, OpenResponse::Ok { high_watermark: Offset(7), log_start: Offset(7) }, Vec::new());
+    partition.on_opened(stream, OpenResponse::ok(Offset(7), Offset(7)), Vec::new());
     let mut sent = batch(0, 1, 10);
     sent.assign(Offset(7), leader_epoch);
     take_effects(&node);

@@ -14,7 +14,6 @@ use dohle::base::ledger::Owner;
 use dohle::broker::DirectoryWork;
 use dohle::controller::ReplicaHealth;
 use dohle::log::{CleanerConfig, Compaction, CompactionStep, EpochStart, LogOptions};
-use dohle::metadata::configs::ConfigScope;
 use dohle::metadata::deleted::Deletion;
 use dohle::metadata::partitions::{Partition as Assigned, PartitionState, ReplicaSet};
 use dohle::metadata::record::PartitionChange;
@@ -639,27 +638,21 @@ fn a_log_that_is_newer_than_the_metadata_stays_offline_and_is_kept() {
 }
 
 #[test]
-fn a_compacted_log_is_copied_again_if_its_replica_was_reassigned_away_and_back() {
-    let (me, none) = (ReplicaSet::at(1), ReplicaSet::EMPTY);
-    for (adding, is_copied_again) in [(me, true), (none, false)] {
+fn a_log_from_an_earlier_assignment_is_copied_again_if_later_tombstones_may_have_expired() {
+    for (expired_to, is_copied_again) in [(Offset(61), true), (Offset(60), false)] {
         let (machine, mut node) = start_empty();
         create(&mut node, OLD, NAME);
 
         let mut assigned = led_by_first(&[OTHER, ME], 1);
-        assigned.state.adding = adding;
-        let scope = ConfigScope::Topic(OLD);
-        let compact = MetadataRecord::ConfigSet { scope, key: "cleanup.policy".into(), value: "compact".into() };
-        let node = start(&machine, &with_records(&image_of(OLD, NAME, assigned), &[compact]));
+        assigned.state.adding = ReplicaSet::at(1);
+        let node = start(&machine, &image_of(OLD, NAME, assigned));
         let partition = node.replica(OLD);
         assert_eq!(partition.log_ends().end, Offset(60), "the leader may be dead, so this may be the only copy");
 
         let acks = Arc::new(AckCounter::default());
         partition.open(StreamId(1), acks.clone()).unwrap();
-        partition.on_opened(
-            StreamId(1),
-            OpenResponse::Ok { high_watermark: Offset(60), log_start: Offset(0) },
-            Vec::new(),
-        );
+        let accepted = OpenResponse::Ok { high_watermark: Offset(70), log_start: Offset(0), expired_to };
+        partition.on_opened(StreamId(1), accepted, Vec::new());
         let effects = node.context.effects.next().now_or_never().unwrap_or_default();
         let resets = effects.iter().any(|it| matches!(it, PartitionEffect::ResetLog(_, Offset(0), _)));
         assert_eq!(resets, is_copied_again);
@@ -686,11 +679,7 @@ fn an_epoch_that_commits_older_records_survives_a_crash() {
         node.partitions.apply_metadata(&assign(Some(leader), 4), &[(OLD, PARTITION)]);
         if partition.open(StreamId(1), Arc::new(AckCounter::default())).is_some() {
             let epochs = vec![EpochStart { epoch: LeaderEpoch(4), start: Offset(1) }];
-            partition.on_opened(
-                StreamId(1),
-                OpenResponse::Ok { high_watermark: Offset(1), log_start: Offset(0) },
-                epochs,
-            );
+            partition.on_opened(StreamId(1), OpenResponse::ok(Offset(1), Offset(0)), epochs);
         }
 
         let end = start(&machine, &assign(None, 5)).replica(OLD).end_with_epoch();

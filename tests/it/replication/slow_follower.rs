@@ -132,7 +132,7 @@ fn copy_compacted_records(cluster: &Cluster) {
     let leadership = Leadership { leader, leader_epoch, unclean_epoch: None, is_being_added: false, is_in_isr: true };
     partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
     partition.open(stream, Arc::new(AckCounter::default())).expect("the replica is a follower");
-    partition.on_opened(stream, OpenResponse::Ok { high_watermark, log_start: Offset(0) }, Vec::new());
+    partition.on_opened(stream, OpenResponse::ok(high_watermark, Offset(0)), Vec::new());
 
     let mut copied = batch(0, 4, 10);
     copied.assign(Offset(0), leader_epoch);

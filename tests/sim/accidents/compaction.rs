@@ -1,4 +1,5 @@
-//! Scenarios in which the cleaner works on a topic while one of its replicas is away or slow, or while it is deleted.
+//! Scenarios in which the cleaner works on a topic while one of its replicas is away, slow or outdated, or while it is
+//! deleted.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -49,9 +50,7 @@ pub fn key_is_deleted_while_a_replica_is_away(cluster: &mut TestCluster<'_>) -> 
     set_dirty_ratio(cluster, "1")?;
     cluster.start(absent);
     cluster.wait_until_healthy()?;
-    cluster.submit(Command::ElectLeaders(ElectLeaders { kind: ElectionKind::Preferred, partitions: None }))?;
-    let leader = |image: &Image| image.topics().named(USERS)?.partition(PARTITION)?.state.leader;
-    cluster.wait_for("the replica that was away leads", |image| leader(image) == Some(node_at(absent)))?;
+    elect_preferred_leader(cluster, absent)?;
     if read_deleted_key(cluster, first..=first)?.is_empty() {
         return Err("the replica has compacted its log before the consumer began".to_owned());
     }
@@ -63,6 +62,35 @@ pub fn key_is_deleted_while_a_replica_is_away(cluster: &mut TestCluster<'_>) -> 
         return Err("a replica serves a key that was deleted while it was away".to_owned());
     }
     expect_tombstone(cluster, first.plus(1)..=last)
+}
+
+/// A replica is restored from a copy that has a key, after that key's tombstone has expired on all replicas. It must
+/// not serve the key again, even if the other replicas have crashed since or the topic is no longer compacted.
+pub fn old_copy_of_a_compacted_log_returns(cluster: &mut TestCluster<'_>) -> Outcome {
+    cluster.extra_flags = "--set log.cleaner.backoff.ms=200".into();
+    start_and_fill(cluster, 3)?;
+    let restored = cluster.random_below(VOTERS);
+    create_compacted_topic(cluster, restored, VOTERS, ("segment.ms", "1000"))?;
+    let first = write(cluster, DELETED_KEY, Some("value"))?;
+    let copy = cluster.copy(restored, &["log"]);
+    write(cluster, DELETED_KEY, None)?;
+    expect_removal_everywhere(cluster)?;
+
+    if cluster.rng.chance(50) {
+        cluster.set_config(ConfigTarget::Topic(USERS.to_owned()), "cleanup.policy", "delete")?;
+    }
+    cluster.hosts.kill(restored);
+    cluster.wait_for("the replica is fenced", |image| !image.nodes().is_active(node_at(restored)))?;
+    cluster.kill_all();
+    cluster.restore(&copy)?;
+    cluster.start_all(0..cluster.size)?;
+    cluster.wait_until_healthy()?;
+
+    elect_preferred_leader(cluster, restored)?;
+    match read_deleted_key(cluster, first..=first)?[..] {
+        [] => Ok(()),
+        _ => Err("a restored replica serves a key whose tombstone has expired".to_owned()),
+    }
 }
 
 /// A consumer reads a deleted value from a leader whose cleaner is slow, and continues on a replica that compacted its
@@ -202,6 +230,12 @@ fn create_compacted_topic(
     };
     cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![topic] }))?;
     cluster.wait_for("the topic exists", |image| image.topics().named(USERS).is_some())
+}
+
+fn elect_preferred_leader(cluster: &mut TestCluster<'_>, preferred: usize) -> Outcome {
+    cluster.submit(Command::ElectLeaders(ElectLeaders { kind: ElectionKind::Preferred, partitions: None }))?;
+    let leader = |image: &Image| image.topics().named(USERS)?.partition(PARTITION)?.state.leader;
+    cluster.wait_for("the preferred replica leads", |image| leader(image) == Some(node_at(preferred)))
 }
 
 fn set_dirty_ratio(cluster: &mut TestCluster<'_>, ratio: &str) -> Outcome {

@@ -43,7 +43,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 31] = [
+const SCENARIOS: [(&str, Scenario); 32] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -75,6 +75,7 @@ const SCENARIOS: [(&str, Scenario); 31] = [
     ("the security stage rises while a broker opens its logs", security::stage_rises_while_a_broker_opens_its_logs),
     ("a consumer leaves a replica that compacts slowly", compaction::consumer_leaves_a_replica_that_compacts_slowly),
     ("a compaction outlasts the delete retention", compaction::compaction_outlasts_the_delete_retention),
+    ("an old copy of a compacted log returns", compaction::old_copy_of_a_compacted_log_returns),
 ];
 
 /// The number of scenarios. Consecutive seeds cycle through them.

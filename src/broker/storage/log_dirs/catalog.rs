@@ -98,10 +98,22 @@ pub(super) struct SavedOffsets {
     pub cleaned_to: Offset,
     /// The offset below which compaction may have removed records, or may do so before the next checkpoint.
     pub compacted_to: Offset,
+    /// The offset below which tombstones and transaction markers may have expired.
+    pub expired_to: Offset,
     /// The start of a partition that is or was tiered, which the log's own files do not show.
     pub start: SavedStart,
     pub txn_indexes: TxnIndexCount,
     pub fingerprint: Fingerprint,
+}
+
+/// How far a checkpoint allows the compaction of a log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct CompactionLimit {
+    /// The offset at which a pass must end.
+    pub until: Offset,
+    /// The offset from which a pass must keep all tombstones and transaction markers. After a crash, the log would
+    /// otherwise not know that it lacks them, and could not notify its followers (R16).
+    pub expiry: Offset,
 }
 
 impl SavedOffsets {
@@ -110,16 +122,27 @@ impl SavedOffsets {
         let [high_watermark, recovery_point, log_start, cleaned_to] = partition.checkpoint();
         let (txn_indexes, fingerprint) = partition.summarize(log_start..recovery_point);
         let compacted_to = partition.may_compact_to(recovery_point);
+        let expired_to = partition.expired_to();
         let start = partition.saved_start();
-        Self { log_start, recovery_point, high_watermark, cleaned_to, compacted_to, start, txn_indexes, fingerprint }
+        Self {
+            log_start,
+            recovery_point,
+            high_watermark,
+            cleaned_to,
+            compacted_to,
+            expired_to,
+            start,
+            txn_indexes,
+            fingerprint,
+        }
     }
 
-    /// Returns the offset up to which a compaction pass may go once these offsets are durable.
+    /// Returns how far a compaction pass may go once these offsets are durable.
     ///
     /// Recovery must know about every record that a pass removes. It takes any defect above the recovery point for a
     /// torn write, and the topic's settings no longer show earlier passes if compaction has been switched off.
-    pub fn compaction_limit(&self) -> Offset {
-        self.recovery_point.min(self.compacted_to)
+    pub fn compaction_limit(&self) -> CompactionLimit {
+        CompactionLimit { until: self.recovery_point.min(self.compacted_to), expiry: self.expired_to }
     }
 
     /// Lowers the recovery point to `offset`, unless it is lower already.

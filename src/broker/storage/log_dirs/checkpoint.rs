@@ -4,7 +4,8 @@
 //! cluster <identity>
 //! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash> [<broker id>...]
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
-//!     <high watermark> <cleaned to>[/<compacted to>] <start> <its epoch> <phase>[@<origin of the start>]
+//!     <high watermark> <cleaned to>[/<compacted to>][:<expired to>]
+//!     <start> <its epoch> <phase>[@<origin of the start>]
 //!     <aborts in sealed segments> <aborts in the last segment> <bytes in sealed segments>[/<last checksum>]
 //!     <origin> <end epoch>/<end offset>/<bytes> [start-unknown] [import-pending]
 //! <topic id> <partition> <start> <its epoch> <phase>@<origin of the start>
@@ -14,7 +15,8 @@
 //! Each copy of a log has one line. Its origin and its end are `-` while the log is open. The file is replaced as a
 //! whole, so the offsets and states in it always belong together.
 //!
-//! The offset below which compaction may have removed records is left out if it equals the cleaned offset.
+//! The offset below which compaction may have removed records is left out if it equals the cleaned offset. The one
+//! below which tombstones and transaction markers may have expired is left out if it is 0.
 //!
 //! The phase is `local`, `tiered` or `was-tiered`. If the segment lists from before a metadata index are outdated, a
 //! colon and that index follow.
@@ -101,6 +103,7 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
         high_watermark,
         cleaned_to,
         compacted_to,
+        expired_to,
         start,
         txn_indexes,
         fingerprint,
@@ -108,6 +111,9 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
     write!(text, " {log_start} {recovery_point} {high_watermark} {cleaned_to}")?;
     if compacted_to != cleaned_to {
         write!(text, "/{compacted_to}")?;
+    }
+    if expired_to > Offset(0) {
+        write!(text, ":{expired_to}")?;
     }
     encode_start(text, start, entry.start_origin)?;
     write!(text, " {} {} {}", txn_indexes.sealed, txn_indexes.in_last, fingerprint.sealed_bytes)?;
@@ -219,6 +225,7 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     entry.shutdown = SHUTDOWNS.iter().find(|(_, name)| name == shutdown)?.0;
 
     let [log_start, recovery_point, high_watermark, compaction, start] = *offsets else { return None };
+    let (compaction, expired_to) = compaction.split_once(':').unwrap_or((compaction, "0"));
     let (cleaned_to, compacted_to) = compaction.split_once('/').unwrap_or((compaction, compaction));
     let (start, start_origin) = parse_start(parse_offset(start)?, leader_epoch, tier)?;
     entry.start_origin = start_origin;
@@ -229,6 +236,7 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
         high_watermark: parse_offset(high_watermark)?,
         cleaned_to: parse_offset(cleaned_to)?,
         compacted_to: parse_offset(compacted_to)?,
+        expired_to: parse_offset(expired_to)?,
         start,
         txn_indexes,
         fingerprint: parse_fingerprint(fingerprint)?,
@@ -276,8 +284,10 @@ mod tests {
         let deletion = SavedStart::after_tiering(LeaderEpoch(2), Offset(3));
         let start = deletion.outdating(MetadataIndex(5));
         let fingerprint = Fingerprint { sealed_bytes: 90, last_checksum: Some(0xbeef) };
+        let compacted =
+            SavedOffsets { cleaned_to: Offset(2), compacted_to: Offset(6), expired_to: Offset(1), ..offsets };
         let kept = Entry {
-            offsets: SavedOffsets { start, fingerprint, cleaned_to: Offset(2), compacted_to: Offset(6), ..offsets },
+            offsets: SavedOffsets { start, fingerprint, ..compacted },
             manifest: Manifest { is_import_pending: true, ..manifest },
             is_start_unknown: true,
             shutdown: LastShutdown::CleanStop,

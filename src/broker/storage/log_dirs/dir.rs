@@ -9,10 +9,10 @@ use std::sync::{Arc, MutexGuard, OnceLock};
 
 use tokio::sync::Notify;
 
-use super::catalog::CopyId;
+use super::catalog::{CompactionLimit, CopyId};
 use super::space_trend::SpaceTrend;
 use crate::base::disk::{Disk, DiskSpace, OpenMode};
-use crate::base::ids::{DirectoryId, Offset};
+use crate::base::ids::DirectoryId;
 use crate::base::limits::{MIN_FREE_BYTES, MIN_FREE_PERCENT};
 use crate::base::sync::Mutex;
 use crate::base::world::World;
@@ -49,7 +49,7 @@ pub(crate) struct Dir {
     pub(super) close_lock: Mutex<()>,
     /// The compaction limits in the checkpoint file, sorted by copy. The list is empty after a failed write, which may
     /// have left either version of the file. It is used only under the checkpoint lock.
-    pub(super) compaction_limits: Mutex<Vec<(CopyId, Offset)>>,
+    pub(super) compaction_limits: Mutex<Vec<(CopyId, CompactionLimit)>>,
     /// The reason that the directory failed, if it has.
     failure: OnceLock<Arc<str>>,
 }

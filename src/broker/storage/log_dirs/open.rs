@@ -14,7 +14,7 @@ use crate::base::ids::{LogState, Offset, PartitionIndex};
 use crate::broker::storage::copies::{Access, Assignment, Disposition};
 use crate::log::{
     Fingerprint, Generation, InvalidTail, LastCopy, LastShutdown, Log, LogError, Manifest, Occupant, RecoveredLog,
-    RecoveryParams,
+    RecoveryParams, TxnIndexCount,
 };
 use crate::metadata::partitions::Partition as Assigned;
 use crate::metadata::topics::Topic;
@@ -242,10 +242,13 @@ impl LogDirs {
         opened.log.mark_dirty_from(offsets.recovery_point);
 
         // The cleaned offset holds only for the segments that were checkpointed with it. An older version of a segment
-        // has values that compaction had removed, and they would outlive their tombstones.
+        // has values that compaction had removed, and they would outlive their tombstones. The same holds for the
+        // offset that an unfinished copy has inherited from its leader (R16).
+        opened.log.allow_expiry_to(offsets.expired_to);
         let flushed = offsets.log_start..offsets.recovery_point;
         if is_replaced || opened.log.fingerprint(flushed).sealed_bytes != offsets.fingerprint.sealed_bytes {
             opened.log.mark_dirty_from(Offset(0));
+            opened.log.forget_expiry_past_end();
         }
 
         // Passes may have removed records beyond the cleaned offset, even if compaction has been switched off since. A
@@ -256,6 +259,11 @@ impl LogDirs {
         opened.log.assume_compacted_to(offsets.compacted_to.min(limit));
         if request.settings.cleanup.compact.is_some() {
             opened.log.assume_compacted_to(opened.log.active_base());
+
+            // Without a checkpoint, as in a copy from Kafka, tombstones may have expired in any sealed segment.
+            if offsets.txn_indexes == TxnIndexCount::UNKNOWN {
+                opened.log.allow_expiry_to(opened.log.active_base());
+            }
         }
 
         if let Some(cut) = &opened.truncated {

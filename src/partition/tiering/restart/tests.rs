@@ -137,7 +137,7 @@ impl Replica {
     }
 
     fn accept(&self, log_start: Offset) {
-        self.partition.on_opened(STREAM, OpenResponse::Ok { high_watermark: log_start, log_start }, Vec::new());
+        self.partition.on_opened(STREAM, OpenResponse::ok(log_start, log_start), Vec::new());
     }
 
     /// Returns this replica's response to a follower whose empty log is at the remote end.
@@ -446,7 +446,7 @@ fn a_leader_that_lacks_records_after_the_remote_end_makes_way_for_a_follower_tha
         };
         let from = FollowerId { id: OTHER, broker_epoch: BrokerEpoch(1) };
         let (opened, _) = partition.on_open(from, &open, &Arc::new(SendQueue::default()));
-        assert_eq!(opened, OpenResponse::Ok { high_watermark: Offset(8), log_start: REMOTE_END });
+        assert_eq!(opened, OpenResponse::ok(Offset(8), REMOTE_END));
         assert_eq!(partition.lock().watermarks().log_start, REMOTE_END);
 
         partition.enforce_retention().unwrap();

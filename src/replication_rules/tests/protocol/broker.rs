@@ -87,6 +87,10 @@ impl EpochLookup for Log {
     fn compacted_to(&self) -> Offset {
         Offset(0)
     }
+
+    fn expired_to(&self) -> Offset {
+        Offset(0)
+    }
 }
 
 pub(super) enum Role {

@@ -88,7 +88,7 @@ fn a_new_copy_of_a_compacted_log_is_dirty_even_after_a_crash() {
     let stream = StreamId(2);
     partition.open(stream, Arc::new(AckCounter::default())).unwrap();
     let marks = Watermarks::new(Offset(2), Offset(0));
-    partition.on_opened(stream, OpenResponse::Ok { high_watermark: Offset(2), log_start: Offset(0) }, Vec::new());
+    partition.on_opened(stream, OpenResponse::ok(Offset(2), Offset(0)), Vec::new());
     let mut copied = batch(0, 2, 10);
     copied.assign(Offset(0), LeaderEpoch(0));
     let header = DataHeader::new(stream, LeaderEpoch(1), Offset(0));
@@ -220,7 +220,7 @@ fn start_with_copy(dirs: &TestDirs, compacted_to: Offset, high_watermark: Offset
     let epoch = LeaderEpoch(0);
     partition.apply_role(&TargetRole::Follow(leadership(epoch))).unwrap();
     partition.open(stream, Arc::new(AckCounter::default())).unwrap();
-    partition.on_opened(stream, OpenResponse::Ok { high_watermark, log_start: Offset(0) }, Vec::new());
+    partition.on_opened(stream, OpenResponse::ok(high_watermark, Offset(0)), Vec::new());
 
     let mut copied = [batch(0, 1, 10), batch(0, 1, 10)];
     copied[0].assign(Offset(2), epoch);
@@ -267,4 +267,71 @@ fn uncommitted_records_in_the_last_segment_do_not_count_as_compacted() {
     let node = dirs.setup.start(dohle::host::world(), &compacted_image());
     diverge_at(&node.replica(TOPIC), Offset(3));
     assert!(take_effects(&node).iter().any(|effect| matches!(effect, PartitionEffect::Truncate(..))));
+}
+
+/// Opens a stream to a leader in whose log tombstones below `expired_to` may have expired. Returns whether the follower
+/// starts its copy again.
+fn is_outdated(node: &Node, stream: StreamId, expired_to: Offset) -> bool {
+    let partition = node.replica(TOPIC);
+    partition.apply_role(&TargetRole::Follow(leadership(LeaderEpoch(0)))).unwrap();
+    partition.open(stream, Arc::new(AckCounter::default())).unwrap();
+    let accepted = OpenResponse::Ok { high_watermark: Offset(20), log_start: Offset(0), expired_to };
+    partition.on_opened(stream, accepted, Vec::new());
+    take_effects(node).iter().any(|effect| matches!(effect, PartitionEffect::ResetLog(..)))
+}
+
+#[test]
+fn an_unfinished_copy_continues_after_a_restart_unless_more_tombstones_have_expired() {
+    let dirs = TestDirs::new();
+    let node = dirs.start(1);
+    assert!(!is_outdated(&node, StreamId(1), Offset(9)));
+    let mut copied = batch(0, 2, 10);
+    copied.assign(Offset(0), LeaderEpoch(0));
+    let header = DataHeader::new(StreamId(1), LeaderEpoch(0), Offset(0));
+    node.replica(TOPIC).on_data(&header, Watermarks::new(Offset(20), Offset(0)), &[copied]).unwrap();
+    assert!(!is_outdated(&node, StreamId(2), Offset(9)));
+    node.checkpoint();
+
+    assert!(!is_outdated(&dirs.start(1), StreamId(3), Offset(9)));
+    assert!(is_outdated(&dirs.start(1), StreamId(4), Offset(10)));
+}
+
+/// The log would otherwise not know, after a crash, that it lacks the tombstones.
+#[test]
+fn tombstones_may_expire_only_as_far_as_the_checkpoint_allows() {
+    let dirs = TestDirs::new();
+    let (node, partition) = start_with_four_segments(&dirs);
+    let expiry_limit = || node.log_dirs.compaction_limit(0, &partition).unwrap().expiry;
+    node.checkpoint();
+    compact(&partition);
+    assert_eq!(expiry_limit(), Offset(0));
+    node.checkpoint();
+    assert_eq!(expiry_limit(), Offset(3));
+}
+
+/// Writes a checkpoint, and returns the offset in it below which tombstones may have expired.
+fn read_expired_to(node: &Node) -> Offset {
+    node.checkpoint();
+    node.log_dirs.compaction_limit(0, &node.replica(TOPIC)).unwrap().expiry
+}
+
+/// The log may be a backup that still has the deleted values. A copy of it must not count as compacted that far.
+#[test]
+fn a_log_that_reaches_the_expired_offset_of_its_leader_does_not_inherit_it() {
+    let dirs = TestDirs::new();
+    let node = start_with_copy(&dirs, Offset(0), Offset(4));
+    assert!(!is_outdated(&node, StreamId(2), Offset(4)));
+    assert_eq!(read_expired_to(&node), Offset(0));
+}
+
+#[test]
+fn tombstones_may_have_expired_in_any_sealed_segment_of_a_log_without_a_checkpoint() {
+    let dirs = TestDirs::new();
+    let (node, _) = start_with_four_segments(&dirs);
+    node.checkpoint();
+    let reopen = || dirs.setup.start(dohle::host::world(), &compacted_image());
+    assert_eq!(read_expired_to(&reopen()), Offset(0));
+
+    std::fs::remove_file(dirs.path("a").join("checkpoint")).unwrap();
+    assert_eq!(read_expired_to(&reopen()), Offset(3));
 }
