@@ -56,5 +56,12 @@ fn raise_stage(cluster: &mut TestCluster<'_>, stage: SecurityStage) -> Outcome {
     let mechanism = ScramMechanism::Sha256;
     let credential = scram::credential(mechanism, &[1; 32], &[2; 32], 4_096);
     let admin_credentials = vec![(mechanism, credential)];
-    cluster.submit(Command::SetSecurityStage(SetSecurityStage { stage, admin_credentials }))
+
+    // The new stage can close this client's connection before the response arrives. Unlike a broker, the client has no
+    // secret with which to connect again, so only the metadata shows the outcome.
+    let response = cluster.submit(Command::SetSecurityStage(SetSecurityStage { stage, admin_credentials }));
+    let applied = cluster
+        .hosts
+        .wait_until("the stage has risen", |all| all.iter().any(|host| host.image().security_stage() == stage));
+    applied.map_err(|error| response.err().unwrap_or(error))
 }
