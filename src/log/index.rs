@@ -161,10 +161,14 @@ impl<E: IndexEntry> Index<E> {
 
     /// Returns the entry with exactly this offset, if any.
     pub(super) fn find(&mut self, dir: &SegmentDir, offset: Offset) -> Result<Option<E>, LogError> {
-        let is_before = |entry: &E| entry.offset() <= offset;
+        Ok(self.find_before(dir, offset.plus(1))?.filter(|entry| entry.offset() == offset))
+    }
+
+    /// Returns the last entry with a lower offset than this, if any.
+    pub(super) fn find_before(&mut self, dir: &SegmentDir, offset: Offset) -> Result<Option<E>, LogError> {
+        let is_before = |entry: &E| entry.offset() < offset;
         let found = self.floor(dir, is_before)?.find(Wait::Yes, is_before);
-        let found = found.map_err(LogError::io(dir.file_path(self.base, E::KIND)))?;
-        Ok(found.filter(|entry| entry.offset() == offset))
+        found.map_err(LogError::io(dir.file_path(self.base, E::KIND)))
     }
 
     /// Removes the entries at or after offset `end`.

@@ -392,6 +392,14 @@ impl Segment {
         Ok(header.max_timestamp)
     }
 
+    /// Returns a lower bound on the size of the batches before `offset`, which must be in this segment.
+    pub(super) fn estimate_bytes_before(&mut self, dir: &SegmentDir, offset: Offset) -> Result<u64, LogError> {
+        let entry = self.offsets.find_before(dir, offset)?;
+
+        // An entry that points past the segment's end is damaged.
+        Ok(entry.map(|entry| u64::from(entry.position)).filter(|position| *position < self.size()).unwrap_or(0))
+    }
+
     /// Returns a view of this segment for one read. `next` is the segment's end offset.
     pub(super) fn view(
         &mut self,

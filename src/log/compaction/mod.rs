@@ -160,7 +160,12 @@ impl Log {
                 let waited = now.0.saturating_sub(segment.first_timestamp(&self.dir)?.0);
                 dirty.is_overdue = waited > config.max_lag_ms;
             }
-            dirty.dirty_bytes += segment.size();
+
+            // A pass can stop inside a segment and merge it with all the clean ones. If that segment counted as dirty,
+            // the log would always be the dirtiest, and no other would get its turn.
+            let clean_bytes = if segment.base() < from { segment.estimate_bytes_before(&self.dir, from)? } else { 0 };
+            dirty.clean_bytes += clean_bytes;
+            dirty.dirty_bytes += segment.size() - clean_bytes;
             dirty.until = end;
         }
         Ok(dirty)

@@ -1,7 +1,8 @@
-//! Tests how a pass merges the segments that keep no record.
+//! Tests how a pass merges segments.
 
 use super::{CONFIG, TestLog, swap};
 use crate::log::CompactionStep;
+use crate::record::TxnOutcome;
 
 /// Creates a log in which each record fills a segment. Those at the offsets 2, 5 and 6 are the latest of their keys.
 fn create_log() -> TestLog {
@@ -37,4 +38,18 @@ fn the_space_of_an_obsolete_segment_is_freed_before_any_record_is_copied() {
     assert!(swap(&mut test.log, cleaned).expect("the swap failed"));
     assert!(test.log.size() < size_before);
     assert_eq!(test.records().len(), 6, "the first swap should replace only the first segment");
+}
+
+#[test]
+fn the_records_before_the_end_of_a_pass_count_as_clean_even_inside_a_segment() {
+    let mut test = TestLog::new();
+    test.put_numbers(8, |number| number.to_string());
+    test.put_transactional("key", "value");
+    test.close_segment();
+    test.end_transaction(TxnOutcome::Commit);
+    test.compact().expect("compaction failed");
+    assert_eq!(test.log.cleaned_to().0, 8, "the pass should stop before the transaction");
+
+    let dirty = test.log.dirty_range(&CONFIG, test.log.log_end(), test.now).expect("dirty_range failed");
+    assert!(0 < dirty.dirty_bytes && dirty.dirty_bytes < dirty.clean_bytes, "{dirty:?}");
 }
