@@ -86,6 +86,13 @@ impl EffectRunner {
                 PartitionEffect::ResetLog(partition, at, epoch) => {
                     self.in_flight.push(Box::pin(reset_log(self.broker.clone(), partition, at, epoch)));
                 }
+                PartitionEffect::Checkpoint(partition) => {
+                    let checkpoint = self.broker.request_checkpoint(&partition);
+                    self.in_flight.push(Box::pin(async move {
+                        checkpoint.written().await;
+                        partition.on_checkpointed();
+                    }));
+                }
                 PartitionEffect::Restart(partition) => {
                     self.in_flight.push(Box::pin(self.broker.clone().restart_replica(partition)));
                 }

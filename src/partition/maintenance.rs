@@ -319,10 +319,12 @@ impl Partition {
     }
 
     /// Starts a compaction pass that ends no later than `planned`, or returns `None` if that is no longer worthwhile.
-    /// The range must come from `dirty_range`, and must not exceed the limit in the checkpoint on disk.
+    /// The range must come from `dirty_range`, and must not exceed the limit in the checkpoint on disk. The pass keeps
+    /// all tombstones and transaction markers from `expiry_limit` on.
     pub fn begin_compaction(
         &self,
         planned: &DirtyRange,
+        expiry_limit: Offset,
         max_key_bytes: usize,
     ) -> Result<Option<Compaction>, PartitionError> {
         let entropy = &self.context.world.entropy;
@@ -345,7 +347,7 @@ impl Partition {
             map_secret,
             config: rules,
             producers,
-            all_cleaned_to: state.all_cleaned_to().min(planned.expiry_limit),
+            all_cleaned_to: state.all_cleaned_to().min(expiry_limit),
             all_cleaned_at: WallMillis(wall.0 - all_cleaned_ms_ago),
         };
         Ok(Some(state.log.begin_compaction(&dirty, input)?))

@@ -107,6 +107,8 @@ pub(super) struct PartitionInner {
     pub(super) is_disk_full: bool,
     /// The time before which a follower opens no stream, because it has just run out of file descriptors or memory.
     pub(super) follow_after: Millis,
+    /// Whether a `PartitionEffect::Checkpoint` is queued or running. A follower opens no stream meanwhile.
+    pub(super) awaits_checkpoint: bool,
     /// Set while a coordinator uses this partition as its log, and must therefore be its only writer.
     pub(super) has_coordinator: bool,
     /// Set once the failure of this log or its log directory has been reported to the broker.
@@ -286,6 +288,7 @@ impl Partition {
             tiering: TieringState::default(),
             is_disk_full: false,
             follow_after: Millis(0),
+            awaits_checkpoint: false,
             has_coordinator: false,
             failure_reported: false,
             truncations: 0,
@@ -373,8 +376,7 @@ impl Partition {
 
     /// Returns the offset below which tombstones and transaction markers may have expired, for a checkpoint.
     pub(crate) fn expired_to(&self) -> Offset {
-        let state = self.lock();
-        if state.pending_reset().is_some() { Offset(0) } else { state.log.expired_to() }
+        self.lock().log.expired_to()
     }
 
     /// Returns what a checkpoint saves about this range of flushed records, so that a recovery can check them.

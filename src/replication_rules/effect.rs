@@ -37,6 +37,8 @@ pub(crate) enum FollowerEffect {
     WarnCommittedTruncated { from: Offset, diverged_at: Offset, high_watermark: Offset },
     /// Warn that the next `RestartAt` discards a log that ends before the leader's `expired_to` (R16).
     WarnOutdated { log_end: Offset, expired_to: Offset },
+    /// Durably raise the log's `expired_to` to this offset, and do not call `open` until that is done (R16).
+    SaveExpiry(Offset),
     /// Send the follower's log offsets to the leader. If several `Ack`s are pending, sending the last is enough.
     Ack(Ack),
     /// The local high watermark advanced to this offset.

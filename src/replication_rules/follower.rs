@@ -219,13 +219,19 @@ impl Follower {
         }
 
         match response {
-            OpenResponse::Ok { log_start, expired_to, .. } if self.is_outdated(expired_to, epochs) => {
+            OpenResponse::Ok { log_start, expired_to, .. } if self.is_outdated(expired_to) => {
                 // The leader has everything in this log and more committed records, so discarding it loses nothing. A
                 // crash could undo a restart at the log end, so such a log goes back to offset 0 first.
                 let log_start = if log_start < self.log.end { log_start } else { Offset(0) };
                 self.phase = Phase::Restarting(log_start);
                 effects.push(FollowerEffect::WarnOutdated { log_end: self.log.end, expired_to });
                 effects.push(FollowerEffect::RestartAt { log_start });
+            }
+            OpenResponse::Ok { expired_to, .. } if self.log.end.max(epochs.expired_to()) < expired_to => {
+                // The next records may lack tombstones. This log must still know that after a crash, because it can
+                // become the leader of an outdated follower (R16).
+                effects.push(FollowerEffect::SaveExpiry(expired_to));
+                self.reopen(0, effects);
             }
             OpenResponse::Ok { high_watermark, log_start, .. } => {
                 self.rejections = 0;
@@ -391,13 +397,21 @@ impl Follower {
 
     /// Returns whether this log may have records whose tombstones or transaction markers have expired on the leader.
     /// See replication rule R16.
-    fn is_outdated(&self, leader_expired_to: Offset, epochs: &dyn EpochLookup) -> bool {
-        // An unfinished copy can end earlier, because its records come from a log that was already compacted that far.
-        // That proves nothing after an unclean election, which may have put other tombstones at those offsets.
-        let is_history_in_doubt = self.missed_unclean_election(self.unclean_epoch(), epochs);
-        let current_to = if is_history_in_doubt { self.log.end } else { self.log.end.max(epochs.expired_to()) };
+    fn is_outdated(&self, leader_expired_to: Offset) -> bool {
+        let leadership = self.leadership.expect("a partition with a replication stream should have a leader");
+
+        // Since this leader accepted the log, it has kept the tombstones that the log lacks (R15). Removing the replica
+        // would have ended that, but also the leader epoch.
+        let is_accepted = self.matched_epoch == Some(leadership.leader_epoch);
+
+        // A member of the ISR has all committed records, so it can end earlier only if the leader has guessed the
+        // offset. It must not be emptied, because it can be elected without a look at its log.
+        if is_accepted || leadership.is_in_isr || Mutant::OutdatedLogContinued.is_enabled() {
+            return false;
+        }
+
         let has_records = self.log.log_start < self.log.end;
-        has_records && current_to < leader_expired_to && !Mutant::OutdatedLogContinued.is_enabled()
+        has_records && self.log.end < leader_expired_to
     }
 
     /// Decides where to truncate a log that has diverged from the leader's, and whether that truncation is safe. See

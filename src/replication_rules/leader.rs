@@ -243,9 +243,7 @@ impl Leader {
         }
         self.reevaluate(now, effects);
 
-        // R16: a log that has lost its checkpoint only guesses this offset. A follower that has all committed records
-        // may be elected, so it must never be emptied.
-        let expired_to = epochs.expired_to().min(self.high_watermark);
+        let expired_to = epochs.expired_to();
         OpenResponse::Ok { high_watermark: self.high_watermark, log_start: self.log.log_start, expired_to }
     }
 

@@ -55,9 +55,10 @@
 //!   the start of its epoch. Producer sequences survive a change of leader (`leader.rs`, `producers.rs`).
 //! * **R15.** Followers report how far they have compacted their logs, and the leader sends them the minimum of all
 //!   replicas. Tombstones and transaction markers expire only below that offset (`leader.rs`, `log/compaction/`).
-//! * **R16.** Each log remembers the highest such offset, and a copy inherits it. A follower whose log ends before
-//!   the leader's offset copies the whole log again, because it can no longer get the tombstones and markers that
-//!   cancel its records. Such a log comes from a backup, a repaired disk or an earlier assignment (`follower.rs`).
+//! * **R16.** Each log remembers the highest such offset, and a follower saves its leader's before it copies records
+//!   below it. In each new leader epoch, a follower outside the ISR whose log ends before the leader's offset copies
+//!   the whole log again, because it may no longer get the tombstones and markers that cancel its records. Such a log
+//!   comes from a backup, a repaired disk, an earlier assignment or an interrupted copy (`follower.rs`).
 //!
 //! # Usage
 //!

@@ -151,8 +151,8 @@ async fn begin_pass(
                 return Ok(None);
             }
             let Some(limit) = log_dirs.compaction_limit(disk, &partition) else { return Ok(None) };
-            let planned = DirtyRange { until: limit.until.min(current.until), expiry_limit: limit.expiry, ..current };
-            partition.begin_compaction(&planned, key_bytes)
+            let planned = DirtyRange { until: limit.until.min(current.until), ..current };
+            partition.begin_compaction(&planned, limit.expiry, key_bytes)
         };
         worker.call(begin).await
     };

@@ -647,7 +647,6 @@ impl LogDirs {
             offsets.high_watermark = offsets.high_watermark.min(start);
             offsets.lower_recovery_point(Offset(0));
             offsets.log_start = start;
-            offsets.expired_to = Offset(0);
         })
     }
 

@@ -73,8 +73,6 @@ pub struct DirtyRange {
     pub dirty_bytes: u64,
     /// Whether dirty records have waited longer than `max.compaction.lag.ms`.
     pub is_overdue: bool,
-    /// The offset from which the pass must keep all tombstones and transaction markers.
-    pub(crate) expiry_limit: Offset,
     /// The log's generation when the range was chosen.
     pub(crate) generation: u64,
 }
@@ -132,15 +130,8 @@ impl Log {
         // be left without any value.
         let bound = bound.min(self.recovery_point);
         let from = self.first_dirty_offset();
-        let mut dirty = DirtyRange {
-            from,
-            until: from,
-            clean_bytes: 0,
-            dirty_bytes: 0,
-            is_overdue: false,
-            expiry_limit: self.expired_to,
-            generation: self.generation,
-        };
+        let generation = self.generation;
+        let mut dirty = DirtyRange { from, until: from, clean_bytes: 0, dirty_bytes: 0, is_overdue: false, generation };
 
         // Progress is saved as a single offset, so the range ends at the first segment that is not eligible, even if
         // later ones are.
@@ -205,12 +196,12 @@ impl Log {
     }
 
     /// Returns the offset below which tombstones and transaction markers may have expired, here or on the leader that
-    /// sent the records. For a log that has lost its checkpoint, it is only an upper bound.
+    /// sent the records. It is only an upper bound, and does not show that any record has been removed.
     pub(crate) fn expired_to(&self) -> Offset {
         self.expired_to
     }
 
-    /// Notes that all replicas have, at some time, compacted their logs up to `offset`.
+    /// Notes that tombstones and transaction markers below `offset` may be missing.
     pub(crate) fn allow_expiry_to(&mut self, offset: Offset) {
         self.expired_to = self.expired_to.max(offset);
     }
@@ -218,12 +209,7 @@ impl Log {
     /// Notes that the next records come from a leader in whose log tombstones below `leader_expired_to` may be missing.
     pub(crate) fn inherit_expiry(&mut self, leader_expired_to: Offset) {
         self.forget_expiry_past_end();
-
-        // A longer log copies nothing from that range. It keeps its own offset, because it may be an older copy that
-        // still has the deleted values, and would pass them on to the replicas that copy it.
-        if self.log_end < leader_expired_to {
-            self.allow_expiry_to(leader_expired_to);
-        }
+        self.allow_expiry_to(leader_expired_to);
     }
 
     /// Forgets what an earlier leader had compacted past the end of an unfinished copy. After an unclean election,

@@ -230,7 +230,7 @@ impl Partition {
             // An earlier truncation must be durable before new records follow it. Until then, a power loss can bring
             // back the records that it removed.
             let can_follow = matches!(state.role, Role::Following(_)) && !state.is_disk_full;
-            if !can_follow || state.defer_open(self, effects) {
+            if !can_follow || state.awaits_checkpoint || state.defer_open(self, effects) {
                 return None;
             }
 
@@ -269,6 +269,16 @@ impl Partition {
                     state.log.expect_epochs(epochs);
                     state.log.store_epochs_if_needed(high_watermark);
                 }
+            }
+        });
+    }
+
+    /// Lets a follower replicate again after a [`PartitionEffect::Checkpoint`] is done.
+    pub fn on_checkpointed(self: &Arc<Self>) {
+        self.with_state(|state, effects| {
+            state.awaits_checkpoint = false;
+            if matches!(state.role, Role::Following(_)) {
+                effects.push(PartitionEffect::Open(Arc::clone(self), 0));
             }
         });
     }
@@ -427,6 +437,11 @@ impl PartitionInner {
                 topic = %partition.name, partition = %partition.index, %log_end, %expired_to,
                 "copying a log again, because it lacks tombstones or transaction markers that may have expired"
             ),
+            FollowerEffect::SaveExpiry(expired_to) => {
+                self.log.inherit_expiry(expired_to);
+                self.awaits_checkpoint = true;
+                effects.push(PartitionEffect::Checkpoint(Arc::clone(partition)));
+            }
             FollowerEffect::Ack(ack) => effects.acknowledge(self.follower().acks.as_ref(), ack),
             // Producers from this replica's time as leader may still be waiting for a commit.
             FollowerEffect::HighWatermark(committed) => {

@@ -191,7 +191,9 @@ impl Harness {
                 self.leader_query(args)
             }
             "follow" | "detach" | "connect" | "opened" | "data" | "flushed" | "watermarks" | "moved_start"
-            | "closed" | "truncated" | "restarted" | "rebuild" | "cleaned" | "all_cleaned" => self.follower_event(args),
+            | "closed" | "truncated" | "restarted" | "rebuild" | "cleaned" | "all_cleaned" | "saved_expiry" => {
+                self.follower_event(args)
+            }
             "producers" | "produce" | "replicate" | "marker" | "offsets" | "truncate" | "expire" | "restart"
             | "snapshot" | "committed" | "stable" => self.producer_event(args),
             _ => self.waiter_event(args),
@@ -407,6 +409,7 @@ impl Harness {
                     self.output.push("drop".to_owned());
                 }
             }
+            "saved_expiry" => self.epochs.expired_to = Offset(args.position(1)),
             "flushed" => follower.on_flushed(Offset(args.position(1)), &mut effects),
             "cleaned" => follower.on_cleaned(Offset(args.position(1)), &mut effects),
             "all_cleaned" => self.output.push(follower.all_cleaned_to().to_string()),
@@ -638,6 +641,7 @@ fn follower_text(effect: &FollowerEffect) -> String {
             format!("warn of {} committed records", high_watermark.0 - from.0)
         }
         FollowerEffect::WarnOutdated { .. } => "warn of outdated log".to_owned(),
+        FollowerEffect::SaveExpiry(offset) => format!("save expiry {offset}"),
         FollowerEffect::RestartAt { log_start } => format!("restart at {log_start}"),
         FollowerEffect::HighWatermark(offset) => format!("high watermark {offset}"),
         FollowerEffect::LogStart(offset) => format!("log start {offset}"),

@@ -18,7 +18,9 @@ use dohle::base::ids::{
 };
 use dohle::base::ledger::Owner;
 use dohle::config::Roles;
-use dohle::log::{CompactionStep, DirtyRange, LastShutdown, Log, LogOptions, Manifest, RecoveryParams, TxnIndexCount};
+use dohle::log::{
+    Compaction, CompactionStep, DirtyRange, LastShutdown, Log, LogOptions, Manifest, RecoveryParams, TxnIndexCount,
+};
 use dohle::metadata::nodes::{BootKind, Registration};
 use dohle::metadata::record::FeatureLevel;
 use dohle::metadata::{Image, MetadataRecord};
@@ -422,6 +424,7 @@ impl BrokerParts {
                     partition.tick();
                 });
             }
+            PartitionEffect::Checkpoint(partition) => partition.on_checkpointed(),
             PartitionEffect::Maintenance(_) => {} // the tests run maintenance explicitly
             PartitionEffect::Tier(..) => {}       // these brokers have no controller and no store
             PartitionEffect::Restart(_) => panic!("the test machine has no remote store"),
@@ -454,7 +457,16 @@ pub fn compact(partition: &Arc<Partition>) {
 
 /// Runs one compaction pass over a range that was chosen earlier.
 pub fn compact_range(partition: &Arc<Partition>, dirty: &DirtyRange) {
-    let mut pass = partition.begin_compaction(dirty, 1 << 20).unwrap().unwrap();
+    finish_pass(partition, begin_pass(partition, dirty).unwrap());
+}
+
+/// Starts a compaction pass whose expiry of tombstones no checkpoint limits.
+pub fn begin_pass(partition: &Partition, dirty: &DirtyRange) -> Option<Compaction> {
+    partition.begin_compaction(dirty, Offset(i64::MAX), 1 << 20).unwrap()
+}
+
+/// Runs the remaining steps of a compaction pass.
+pub fn finish_pass(partition: &Arc<Partition>, mut pass: Compaction) {
     loop {
         match pass.step().unwrap() {
             CompactionStep::More { .. } => {}

@@ -1,6 +1,7 @@
 //! Tests of a broker's log directories: partition placement, checkpoints, and failed or full disks.
 
 mod compacted;
+mod expiry;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

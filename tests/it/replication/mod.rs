@@ -41,7 +41,7 @@ use dohle::replication_rules::Durability;
 use dohle::replication_rules::effect::Ack;
 use dohle::replication_rules::leader::Acks;
 
-use cluster::{Cluster, flush, outcome, wait_until};
+use cluster::{Cluster, begin_pass, flush, outcome, wait_until};
 
 /// Counts the acknowledgements of a follower that has no connection to a leader.
 #[derive(Default)]
@@ -497,7 +497,7 @@ fn a_compaction_without_progress_is_not_retried_until_a_segment_rolls() {
     let partition = cluster.broker(1).partition(0);
     wait_until("the closed segments are flushed", || partition.dirty_range().unwrap().is_some());
     let dirty = partition.dirty_range().unwrap().unwrap();
-    let pass = partition.begin_compaction(&dirty, 1 << 20).unwrap().unwrap();
+    let pass = begin_pass(&partition, &dirty).unwrap();
     partition.finish_compaction(&pass, dirty.from);
     assert_eq!(partition.dirty_range().unwrap(), None);
     fill();

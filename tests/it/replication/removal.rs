@@ -26,7 +26,7 @@ use dohle::replication_rules::leader::Acks;
 use futures_util::FutureExt;
 
 use super::AckCounter;
-use super::cluster::{flush, settings};
+use super::cluster::{begin_pass, flush, settings};
 use super::node::{
     ME, NAME, Node, OTHER, PARTITION, Setup, copies, files, image_of, lead_and_append, led_by_first, new_machine,
     sole_leader, topic_records, with_records,
@@ -109,7 +109,7 @@ fn compaction_of_a_deleted_topic_does_not_affect_a_recreated_topic() {
         let (machine, mut node) = start_empty();
         let old = create(&mut node, OLD, NAME);
         let dirty = old.dirty_range().unwrap().expect("some segments are closed");
-        let mut pass = old.begin_compaction(&dirty, 1 << 20).unwrap().expect("the topic is compacted");
+        let mut pass = begin_pass(&old, &dirty).expect("the topic is compacted");
         if !run_steps(&old, &mut pass, steps) {
             break;
         }

@@ -65,7 +65,8 @@ pub fn key_is_deleted_while_a_replica_is_away(cluster: &mut TestCluster<'_>) -> 
 }
 
 /// A replica is restored from a copy that has a key, after that key's tombstone has expired on all replicas. It must
-/// not serve the key again, even if the other replicas have crashed since or the topic is no longer compacted.
+/// not serve the key again, even if the other replicas have crashed since, and either they have lost their checkpoints
+/// or the topic is no longer compacted.
 pub fn old_copy_of_a_compacted_log_returns(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.extra_flags = "--set log.cleaner.backoff.ms=200".into();
     start_and_fill(cluster, 3)?;
@@ -76,13 +77,17 @@ pub fn old_copy_of_a_compacted_log_returns(cluster: &mut TestCluster<'_>) -> Out
     write(cluster, DELETED_KEY, None)?;
     expect_removal_everywhere(cluster)?;
 
-    if cluster.rng.chance(50) {
+    let is_still_compacted = cluster.rng.chance(70);
+    if !is_still_compacted {
         cluster.set_config(ConfigTarget::Topic(USERS.to_owned()), "cleanup.policy", "delete")?;
     }
     cluster.hosts.kill(restored);
     cluster.wait_for("the replica is fenced", |image| !image.nodes().is_active(node_at(restored)))?;
     cluster.kill_all();
     cluster.restore(&copy)?;
+    if is_still_compacted && cluster.rng.chance(70) {
+        (0..VOTERS).filter(|node| *node != restored).for_each(|node| cluster.delete(node, &["log/checkpoint"]));
+    }
     cluster.start_all(0..cluster.size)?;
     cluster.wait_until_healthy()?;
 

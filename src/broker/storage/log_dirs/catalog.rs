@@ -117,6 +117,9 @@ pub struct CompactionLimit {
 }
 
 impl SavedOffsets {
+    /// The `expired_to` of a log that no checkpoint describes, until that log is opened.
+    pub const UNKNOWN_EXPIRY: Offset = Offset(i64::MAX);
+
     /// Returns the current offsets of an open replica. Takes the partition lock.
     pub fn of(partition: &Partition) -> Self {
         let [high_watermark, recovery_point, log_start, cleaned_to] = partition.checkpoint();

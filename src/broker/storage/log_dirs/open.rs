@@ -9,12 +9,12 @@ use std::sync::{Arc, MutexGuard};
 use tracing::{error, info, warn};
 
 use super::LogDirs;
-use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, User};
+use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, SavedOffsets, User};
 use crate::base::ids::{LogState, Offset, PartitionIndex};
 use crate::broker::storage::copies::{Access, Assignment, Disposition};
 use crate::log::{
     Fingerprint, Generation, InvalidTail, LastCopy, LastShutdown, Log, LogError, Manifest, Occupant, RecoveredLog,
-    RecoveryParams, TxnIndexCount,
+    RecoveryParams,
 };
 use crate::metadata::partitions::Partition as Assigned;
 use crate::metadata::topics::Topic;
@@ -242,13 +242,10 @@ impl LogDirs {
         opened.log.mark_dirty_from(offsets.recovery_point);
 
         // The cleaned offset holds only for the segments that were checkpointed with it. An older version of a segment
-        // has values that compaction had removed, and they would outlive their tombstones. The same holds for the
-        // offset that an unfinished copy has inherited from its leader (R16).
-        opened.log.allow_expiry_to(offsets.expired_to);
+        // has values that compaction had removed, and they would outlive their tombstones.
         let flushed = offsets.log_start..offsets.recovery_point;
         if is_replaced || opened.log.fingerprint(flushed).sealed_bytes != offsets.fingerprint.sealed_bytes {
             opened.log.mark_dirty_from(Offset(0));
-            opened.log.forget_expiry_past_end();
         }
 
         // Passes may have removed records beyond the cleaned offset, even if compaction has been switched off since. A
@@ -259,12 +256,9 @@ impl LogDirs {
         opened.log.assume_compacted_to(offsets.compacted_to.min(limit));
         if request.settings.cleanup.compact.is_some() {
             opened.log.assume_compacted_to(opened.log.active_base());
-
-            // Without a checkpoint, as in a copy from Kafka, tombstones may have expired in any sealed segment.
-            if offsets.txn_indexes == TxnIndexCount::UNKNOWN {
-                opened.log.allow_expiry_to(opened.log.active_base());
-            }
         }
+        let expired_to = estimate_expiry(&opened, offsets.expired_to, &request.settings);
+        opened.log.allow_expiry_to(expired_to);
 
         if let Some(cut) = &opened.truncated {
             let end = cut.end;
@@ -507,6 +501,20 @@ fn has_other_records(opened: &RecoveredLog, entry: &Entry, is_last_copy: bool) -
     let is_end_known = entry.shutdown == LastShutdown::CleanStop && saved.recovery_point > Offset(0);
     let has_grown = is_end_known && log.log_end() > saved.recovery_point;
     Ok(has_grown || !log.matches(saved.fingerprint, saved.log_start..saved.recovery_point)?)
+}
+
+/// Returns the offset below which tombstones and transaction markers may have expired in an opened log (R16).
+fn estimate_expiry(opened: &RecoveredLog, saved: Offset, settings: &TopicSettings) -> Offset {
+    if saved != SavedOffsets::UNKNOWN_EXPIRY {
+        return saved;
+    }
+
+    // Without a checkpoint, as in a copy from Kafka, any sealed segment may have been compacted. The last one can have
+    // compacted records from a leader, but recovery has read all of it.
+    match settings.cleanup.compact {
+        Some(_) => opened.log.active_base().max(opened.last_gap_end),
+        None => Offset(0),
+    }
 }
 
 /// Returns the damage that a log's own files do not reveal, but its checkpoint or its settings do.

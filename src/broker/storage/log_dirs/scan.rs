@@ -498,6 +498,7 @@ fn assume_offsets(log_start: Offset, last_base: Offset) -> SavedOffsets {
         high_watermark: log_start,
         cleaned_to: log_start,
         compacted_to: log_start,
+        expired_to: SavedOffsets::UNKNOWN_EXPIRY,
         txn_indexes: TxnIndexCount::UNKNOWN,
         fingerprint: Fingerprint::UNKNOWN,
         ..SavedOffsets::default()

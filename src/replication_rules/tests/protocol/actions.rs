@@ -227,7 +227,9 @@ impl World {
                 FollowerEffect::RestartAt { .. } | FollowerEffect::LogStart(_) | FollowerEffect::SaveStart(_) => {
                     panic!("unexpected log start")
                 }
-                FollowerEffect::AllCleanedTo(_) | FollowerEffect::WarnOutdated { .. } => {
+                FollowerEffect::AllCleanedTo(_)
+                | FollowerEffect::WarnOutdated { .. }
+                | FollowerEffect::SaveExpiry(_) => {
                     unreachable!("these logs are never compacted")
                 }
                 FollowerEffect::WarnCommittedTruncated { .. } => panic!("broker {id} truncated committed records"),

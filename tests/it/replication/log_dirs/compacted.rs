@@ -1,7 +1,7 @@
 //! Tests of compacted logs whose records change, because of an unclean election or because segments were replaced.
 
 use super::*;
-use crate::replication::cluster::{compact, compact_range};
+use crate::replication::cluster::{begin_pass, compact, compact_range};
 
 /// Returns the settings of a compacted topic with one batch in each segment.
 pub(super) fn compacted_settings() -> TopicSettings {
@@ -13,7 +13,7 @@ pub(super) fn compacted_settings() -> TopicSettings {
 }
 
 /// Starts a node that leads a compacted partition with four flushed records, each in its own segment.
-fn start_with_four_segments(dirs: &TestDirs) -> (Node, Arc<Partition>) {
+pub(super) fn start_with_four_segments(dirs: &TestDirs) -> (Node, Arc<Partition>) {
     let node = dirs.start(1);
     let partition = node.replica(TOPIC);
     partition.configure(compacted_settings(), &TargetRole::Wait).unwrap();
@@ -23,7 +23,7 @@ fn start_with_four_segments(dirs: &TestDirs) -> (Node, Arc<Partition>) {
 }
 
 /// Returns metadata in which the topic is compacted, so that a node knows that when it opens the log.
-fn compacted_image() -> Image {
+pub(super) fn compacted_image() -> Image {
     let scope = ConfigScope::Topic(TOPIC);
     let compact = MetadataRecord::ConfigSet { scope, key: "cleanup.policy".into(), value: "compact".into() };
     with_records(&image_of(TOPIC, NAME, leaderless()), &[compact])
@@ -126,7 +126,7 @@ fn a_range_that_was_chosen_before_a_truncation_is_not_compacted() {
     lead_and_append(&partition, 2, 3);
     flush(&partition);
     assert_eq!(partition.dirty_range().unwrap().map(|current| current.until), Some(dirty.until));
-    assert!(partition.begin_compaction(&dirty, 1 << 20).unwrap().is_none());
+    assert!(begin_pass(&partition, &dirty).is_none());
 }
 
 /// The old segments have values that compaction had removed. If they counted as compacted, their tombstones would
@@ -212,7 +212,7 @@ fn a_log_that_was_never_compacted_is_only_truncated() {
 
 /// Starts a node that has copied offsets 2 and 3 of a log. Its leader had removed the records before them because of
 /// newer ones below `compacted_to`.
-fn start_with_copy(dirs: &TestDirs, compacted_to: Offset, high_watermark: Offset) -> Node {
+pub(super) fn start_with_copy(dirs: &TestDirs, compacted_to: Offset, high_watermark: Offset) -> Node {
     let node = dirs.setup.start(dohle::host::world(), &compacted_image());
     let partition = node.replica(TOPIC);
 
@@ -267,71 +267,4 @@ fn uncommitted_records_in_the_last_segment_do_not_count_as_compacted() {
     let node = dirs.setup.start(dohle::host::world(), &compacted_image());
     diverge_at(&node.replica(TOPIC), Offset(3));
     assert!(take_effects(&node).iter().any(|effect| matches!(effect, PartitionEffect::Truncate(..))));
-}
-
-/// Opens a stream to a leader in whose log tombstones below `expired_to` may have expired. Returns whether the follower
-/// starts its copy again.
-fn is_outdated(node: &Node, stream: StreamId, expired_to: Offset) -> bool {
-    let partition = node.replica(TOPIC);
-    partition.apply_role(&TargetRole::Follow(leadership(LeaderEpoch(0)))).unwrap();
-    partition.open(stream, Arc::new(AckCounter::default())).unwrap();
-    let accepted = OpenResponse::Ok { high_watermark: Offset(20), log_start: Offset(0), expired_to };
-    partition.on_opened(stream, accepted, Vec::new());
-    take_effects(node).iter().any(|effect| matches!(effect, PartitionEffect::ResetLog(..)))
-}
-
-#[test]
-fn an_unfinished_copy_continues_after_a_restart_unless_more_tombstones_have_expired() {
-    let dirs = TestDirs::new();
-    let node = dirs.start(1);
-    assert!(!is_outdated(&node, StreamId(1), Offset(9)));
-    let mut copied = batch(0, 2, 10);
-    copied.assign(Offset(0), LeaderEpoch(0));
-    let header = DataHeader::new(StreamId(1), LeaderEpoch(0), Offset(0));
-    node.replica(TOPIC).on_data(&header, Watermarks::new(Offset(20), Offset(0)), &[copied]).unwrap();
-    assert!(!is_outdated(&node, StreamId(2), Offset(9)));
-    node.checkpoint();
-
-    assert!(!is_outdated(&dirs.start(1), StreamId(3), Offset(9)));
-    assert!(is_outdated(&dirs.start(1), StreamId(4), Offset(10)));
-}
-
-/// The log would otherwise not know, after a crash, that it lacks the tombstones.
-#[test]
-fn tombstones_may_expire_only_as_far_as_the_checkpoint_allows() {
-    let dirs = TestDirs::new();
-    let (node, partition) = start_with_four_segments(&dirs);
-    let expiry_limit = || node.log_dirs.compaction_limit(0, &partition).unwrap().expiry;
-    node.checkpoint();
-    compact(&partition);
-    assert_eq!(expiry_limit(), Offset(0));
-    node.checkpoint();
-    assert_eq!(expiry_limit(), Offset(3));
-}
-
-/// Writes a checkpoint, and returns the offset in it below which tombstones may have expired.
-fn read_expired_to(node: &Node) -> Offset {
-    node.checkpoint();
-    node.log_dirs.compaction_limit(0, &node.replica(TOPIC)).unwrap().expiry
-}
-
-/// The log may be a backup that still has the deleted values. A copy of it must not count as compacted that far.
-#[test]
-fn a_log_that_reaches_the_expired_offset_of_its_leader_does_not_inherit_it() {
-    let dirs = TestDirs::new();
-    let node = start_with_copy(&dirs, Offset(0), Offset(4));
-    assert!(!is_outdated(&node, StreamId(2), Offset(4)));
-    assert_eq!(read_expired_to(&node), Offset(0));
-}
-
-#[test]
-fn tombstones_may_have_expired_in_any_sealed_segment_of_a_log_without_a_checkpoint() {
-    let dirs = TestDirs::new();
-    let (node, _) = start_with_four_segments(&dirs);
-    node.checkpoint();
-    let reopen = || dirs.setup.start(dohle::host::world(), &compacted_image());
-    assert_eq!(read_expired_to(&reopen()), Offset(0));
-
-    std::fs::remove_file(dirs.path("a").join("checkpoint")).unwrap();
-    assert_eq!(read_expired_to(&reopen()), Offset(3));
 }
