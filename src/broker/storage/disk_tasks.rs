@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::time::{MissedTickBehavior, interval, sleep, sleep_until};
+use tokio::time::{MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tracing::{error, info};
 
 use super::compaction::CompactionQueue;
@@ -113,13 +113,15 @@ impl PendingCheckpoint {
     pub(crate) async fn written(mut self) {
         loop {
             let mut written = self.broker.storage().disks[self.disk].checkpoint_written.subscribe();
-            written.wait_for(|written| *written >= self.number).await.expect("the broker should own the sender");
+            let waited = timeout(CHECKPOINT_INTERVAL, written.wait_for(|written| *written >= self.number));
+            let is_written = matches!(waited.await, Ok(Ok(_)));
 
-            // A checkpoint leaves out a replica that has just moved to another disk.
-            if self.broker.storage().log_dirs.disk_of(&self.partition) == self.disk {
+            // A checkpoint leaves out a replica that has just moved to another disk. The old disk may even have failed.
+            if self.broker.storage().log_dirs.disk_of(&self.partition) != self.disk {
+                self = self.broker.request_checkpoint(&self.partition);
+            } else if is_written {
                 return;
             }
-            self = self.broker.request_checkpoint(&self.partition);
         }
     }
 }
