@@ -249,7 +249,7 @@ impl Broker {
         if replica.needs_reset(at, epoch) && remaining_from < replica.log_ends().end {
             if replica.has_diverged_from_store() {
                 save_records(self, replica, Offset(0))?;
-            } else {
+            } else if !replica.is_discarding_outdated_log() {
                 save_if_possibly_committed(self, replica, Offset(0))?;
             }
         }

@@ -114,8 +114,11 @@ enum Phase {
     Streaming(StreamId),
     /// The log is about to be truncated to this offset. Replication pauses, so that new records are not cut off too.
     Truncating(Offset),
-    /// The log is about to be emptied and restarted at this offset.
-    Restarting(Offset),
+    /// The log is about to be emptied and restarted at `at`. It is outdated if the leader has the same records (R16).
+    Restarting {
+        at: Offset,
+        is_outdated: bool,
+    },
     /// Replication stopped, because truncating the log would have lost committed records. See replication rule R3.
     Faulted,
 }
@@ -188,7 +191,7 @@ impl Follower {
     /// Returns the request that asks the leader to start sending records, or `None` if this follower is not ready.
     pub fn open(&mut self, stream: StreamId, epochs: &dyn EpochLookup) -> Option<OpenRequest> {
         let leadership = self.leadership?;
-        if matches!(self.phase, Phase::Faulted | Phase::Truncating(_) | Phase::Restarting(_)) {
+        if matches!(self.phase, Phase::Faulted | Phase::Truncating(_) | Phase::Restarting { .. }) {
             return None;
         }
         self.phase = Phase::Opening(stream);
@@ -223,7 +226,7 @@ impl Follower {
                 // The leader has everything in this log and more committed records, so discarding it loses nothing. A
                 // crash could undo a restart at the log end, so such a log goes back to offset 0 first.
                 let log_start = if log_start < self.log.end { log_start } else { Offset(0) };
-                self.phase = Phase::Restarting(log_start);
+                self.phase = Phase::Restarting { at: log_start, is_outdated: true };
                 effects.push(FollowerEffect::WarnOutdated { log_end: self.log.end, expired_to });
                 effects.push(FollowerEffect::RestartAt { log_start });
             }
@@ -243,14 +246,12 @@ impl Follower {
             OpenResponse::Diverged(theirs) => self.on_diverged(theirs, epochs, effects),
             OpenResponse::OutOfRange { log_start } if log_start > self.log.end => {
                 // The leader has committed and deleted every record in this log, so dropping it does not violate R3.
-                self.phase = Phase::Restarting(log_start);
-                effects.push(FollowerEffect::RestartAt { log_start });
+                self.restart_at(log_start, effects);
             }
             OpenResponse::OutOfRange { log_start } if log_start == self.log.end => {
                 // The request needed a comparison, and the store has these offsets (T6). A crash could undo a restart
                 // at the log end, so the log goes back to offset 0 first.
-                self.phase = Phase::Restarting(Offset(0));
-                effects.push(FollowerEffect::RestartAt { log_start: Offset(0) });
+                self.restart_at(Offset(0), effects);
             }
             OpenResponse::OutOfRange { .. }
             | OpenResponse::UnknownLeaderEpoch
@@ -335,12 +336,17 @@ impl Follower {
 
     /// Returns whether emptying the log and restarting it at `at` is still pending.
     pub fn should_restart_at(&self, at: Offset) -> bool {
-        self.phase == Phase::Restarting(at)
+        matches!(self.phase, Phase::Restarting { at: pending, .. } if pending == at)
+    }
+
+    /// Returns whether the log is about to be emptied although the leader has confirmed that it has the same records.
+    pub fn is_discarding_outdated_log(&self) -> bool {
+        matches!(self.phase, Phase::Restarting { is_outdated: true, .. })
     }
 
     /// Schedules a new open request after the log could not be truncated or emptied.
     pub fn on_truncation_failed(&mut self, effects: &mut FollowerEffects) {
-        if matches!(self.phase, Phase::Truncating(_) | Phase::Restarting(_)) {
+        if matches!(self.phase, Phase::Truncating(_) | Phase::Restarting { .. }) {
             self.reopen(MAX_OPEN_BACKOFF_MS, effects);
         }
     }
@@ -404,8 +410,8 @@ impl Follower {
         // would have ended that, but also the leader epoch.
         let is_accepted = self.matched_epoch == Some(leadership.leader_epoch);
 
-        // A member of the ISR has all committed records, so it can end earlier only if the leader has guessed the
-        // offset. It must not be emptied, because it can be elected without a look at its log.
+        // A member of the ISR has all committed records, so it can end earlier only if the leader has estimated the
+        // offset from the gaps in a mirror's records. It can be elected without a report, so it must not be emptied.
         if is_accepted || leadership.is_in_isr || Mutant::OutdatedLogContinued.is_enabled() {
             return false;
         }
@@ -453,15 +459,17 @@ impl Follower {
 
         // One truncation may not be enough, because the epoch that is then last can have diverged too. The follower
         // opens a new stream afterwards, which repeats the comparison.
-        let (phase, effect) = match restarts {
-            true => {
-                let log_start = to.min(self.log.log_start);
-                (Phase::Restarting(log_start), FollowerEffect::RestartAt { log_start })
-            }
-            false => (Phase::Truncating(to), FollowerEffect::Truncate { to }),
-        };
-        self.phase = phase;
-        effects.push(effect);
+        if restarts {
+            return self.restart_at(to.min(self.log.log_start), effects);
+        }
+        self.phase = Phase::Truncating(to);
+        effects.push(FollowerEffect::Truncate { to });
+    }
+
+    /// Empties a log that may have records which the leader lacks.
+    fn restart_at(&mut self, log_start: Offset, effects: &mut FollowerEffects) {
+        self.phase = Phase::Restarting { at: log_start, is_outdated: false };
+        effects.push(FollowerEffect::RestartAt { log_start });
     }
 
     /// Returns whether an unclean leader election happened after this log last matched a leader's log. If the logs

@@ -120,6 +120,11 @@ impl Partition {
         self.lock().needs_reset(at, epoch)
     }
 
+    /// Returns whether the pending reset discards only records that the leader is known to have too (R16).
+    pub(crate) fn is_discarding_outdated_log(&self) -> bool {
+        matches!(&self.lock().role, Role::Following(follower) if follower.core.is_discarding_outdated_log())
+    }
+
     /// Returns whether a reset can no longer be cancelled, and discards records that must then be copied again.
     pub(crate) fn is_being_emptied(&self) -> bool {
         let state = self.lock();

@@ -92,9 +92,14 @@ pub fn old_copy_of_a_compacted_log_returns(cluster: &mut TestCluster<'_>) -> Out
     cluster.wait_until_healthy()?;
 
     elect_preferred_leader(cluster, restored)?;
-    match read_deleted_key(cluster, first..=first)?[..] {
-        [] => Ok(()),
-        _ => Err("a restored replica serves a key whose tombstone has expired".to_owned()),
+    if !read_deleted_key(cluster, first..=first)?.is_empty() {
+        return Err("a restored replica serves a key whose tombstone has expired".to_owned());
+    }
+
+    // Without checkpoints, the election counts as unclean. A backup for each restarted copy could then fill the disk.
+    match cluster.count_events("partition.records_saved") {
+        0 => Ok(()),
+        _ => Err("a replica has saved an outdated log, although its leader has the same records".to_owned()),
     }
 }
 
