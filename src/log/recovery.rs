@@ -87,8 +87,6 @@ pub struct RecoveredLog {
     /// Whether the last batch is unflushed, has records and follows a gap in the offsets. Unless the log was compacted,
     /// its base offset is then damaged.
     pub ends_after_gap: bool,
-    /// The offset from which the validated batches have a record at every offset, or 0 if they have no gap.
-    pub last_gap_end: Offset,
     /// Whether a validated batch has an older leader epoch than the epoch file gave for its offset.
     pub has_older_batch: bool,
     /// The first damage that `Log::salvage` left in place, if any.
@@ -178,7 +176,6 @@ impl Log {
         let truncated = recovery.truncated.take();
         let unindexed_abort = recovery.unindexed_abort;
         let ends_after_gap = recovery.is_after_gap && recovery.end > Some(params.recovery_point);
-        let last_gap_end = recovery.last_gap_end;
         let has_older_batch = recovery.epochs.has_older_batch();
         let mut log = recovery.finish(files, now)?;
 
@@ -189,7 +186,7 @@ impl Log {
             log.replay(marker, visitor)?;
         }
         log.visit_producers(visitor)?;
-        Ok(RecoveredLog { log, truncated, ends_after_gap, last_gap_end, has_older_batch, damage: None })
+        Ok(RecoveredLog { log, truncated, ends_after_gap, has_older_batch, damage: None })
     }
 
     /// Replays the latest producer snapshot and all later batches into `visitor`. Used after opening or truncating.
@@ -260,7 +257,6 @@ struct Recovery<'a> {
     is_after_corrupt_batch: bool,
     /// Whether the last valid batch has records, and starts beyond the end of the one before it.
     is_after_gap: bool,
-    last_gap_end: Offset,
     /// The last valid batch, and the checksum of the valid batch with the last flushed record.
     last_batch: Option<BatchHeader>,
     flushed_checksum: Option<u32>,
@@ -327,7 +323,6 @@ impl<'a> Recovery<'a> {
             unindexed_abort: None,
             is_after_corrupt_batch: false,
             is_after_gap: false,
-            last_gap_end: Offset(0),
             last_batch: None,
             flushed_checksum: None,
             truncated: None,
@@ -514,11 +509,6 @@ impl<'a> Recovery<'a> {
             self.segments[index].track_batch(&header, &self.options);
             self.epochs.add_batch(header.leader_epoch, header.base_offset, header.next_offset());
             self.is_after_gap = header.count > 0 && self.end.is_some_and(|end| end < header.base_offset);
-            if header.count <= header.last_offset_delta {
-                self.last_gap_end = header.next_offset();
-            } else if self.is_after_gap {
-                self.last_gap_end = header.base_offset;
-            }
             self.end = Some(header.next_offset());
             self.last_batch = (!self.is_after_corrupt_batch).then_some(header);
             if (header.base_offset..header.next_offset()).contains(&self.params.recovery_point.plus(-1)) {

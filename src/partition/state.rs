@@ -107,7 +107,7 @@ pub(super) struct PartitionInner {
     pub(super) is_disk_full: bool,
     /// The time before which a follower opens no stream, because it has just run out of file descriptors or memory.
     pub(super) follow_after: Millis,
-    /// Whether a `PartitionEffect::Checkpoint` is queued or running. A follower opens no stream meanwhile.
+    /// Whether a `PartitionEffect::Checkpoint` is queued or running. A follower opens no stream until it is done.
     pub(super) awaits_checkpoint: bool,
     /// Set while a coordinator uses this partition as its log, and must therefore be its only writer.
     pub(super) has_coordinator: bool,

@@ -35,6 +35,7 @@
 //! renames, and readers notice nothing except the removed records. It uses no memory maps and at most one thread per
 //! log. The broker decides when to compact.
 
+mod gaps;
 mod key_scan;
 mod offset_map;
 mod pass;

@@ -257,7 +257,7 @@ impl LogDirs {
         if request.settings.cleanup.compact.is_some() {
             opened.log.assume_compacted_to(opened.log.active_base());
         }
-        let expired_to = estimate_expiry(&opened, offsets.expired_to, &request.settings);
+        let expired_to = recover_expiry(&opened.log, offsets.expired_to, &request.settings)?;
         opened.log.allow_expiry_to(expired_to);
 
         if let Some(cut) = &opened.truncated {
@@ -504,16 +504,16 @@ fn has_other_records(opened: &RecoveredLog, entry: &Entry, is_last_copy: bool) -
 }
 
 /// Returns the offset below which tombstones and transaction markers may have expired in an opened log (R16).
-fn estimate_expiry(opened: &RecoveredLog, saved: Offset, settings: &TopicSettings) -> Offset {
+fn recover_expiry(log: &Log, saved: Offset, settings: &TopicSettings) -> Result<Offset, LogError> {
     if saved != SavedOffsets::UNKNOWN_EXPIRY {
-        return saved;
+        return Ok(saved);
     }
 
-    // Without a checkpoint, as in a copy from Kafka, any sealed segment may have been compacted. The last one can have
-    // compacted records from a leader, but recovery has read all of it.
+    // Without a checkpoint, as in a copy from Kafka, any missing record may have been a tombstone. A higher estimate
+    // could cover uncommitted records, and empty a follower that has all committed ones.
     match settings.cleanup.compact {
-        Some(_) => opened.log.active_base().max(opened.last_gap_end),
-        None => Offset(0),
+        Some(_) => log.find_last_gap_end(),
+        None => Ok(Offset(0)),
     }
 }
 

@@ -347,6 +347,9 @@ impl Scan<'_> {
             entry.distrust(if is_replacement { LogState::Missing } else { LogState::Truncated });
         }
 
+        // Even a log from the last run can be old, if an operator has rescued it from a disk that had its line.
+        entry.offsets.expired_to = SavedOffsets::UNKNOWN_EXPIRY;
+
         // A lost checkpoint may have been the only record of a deletion or a compaction (T6). The log's last user may
         // have had a store even if this node has none, and an operator can still restore its metadata.
         if let Some(manifest) = found.tierable_manifest().filter(|_| last_run.is_none()) {

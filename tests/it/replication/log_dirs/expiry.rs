@@ -115,24 +115,50 @@ fn a_pass_keeps_the_tombstones_from_its_expiry_limit_on() {
     }
 }
 
+/// Starts a node on which the topic is compacted, and returns the offset below which tombstones may have expired.
+fn recover_expired_to(dirs: &TestDirs) -> Offset {
+    save_expired_to(&dirs.setup.start(dohle::host::world(), &compacted_image()))
+}
+
+/// The later records may be uncommitted. A replica in the ELR can lack those, and must not be emptied.
 #[test]
-fn tombstones_may_have_expired_in_any_sealed_segment_of_a_log_without_a_checkpoint() {
+fn a_log_without_a_checkpoint_may_lack_tombstones_only_up_to_its_last_gap() {
     let dirs = TestDirs::new();
-    let (node, _) = start_with_four_segments(&dirs);
+    let (node, partition) = start_with_four_segments(&dirs);
+    for key in ["replaced", "replaced", "other"] {
+        let batch = BatchBuilder::new().record(WallMillis(1), Some(key.as_bytes()), Some(&[0; 200]), &[]).build();
+        partition.produce(vec![batch], Acks::Leader).unwrap();
+    }
+    flush(&partition);
     node.checkpoint();
-    let reopen = || dirs.setup.start(dohle::host::world(), &compacted_image());
-    assert_eq!(save_expired_to(&reopen()), Offset(0));
+    compact(&partition);
+    for _ in 0..3 {
+        partition.produce(vec![batch(0, 1, 200)], Acks::Leader).unwrap();
+    }
 
     std::fs::remove_file(dirs.path("a").join("checkpoint")).unwrap();
-    assert_eq!(save_expired_to(&reopen()), Offset(3));
+    assert_eq!(recover_expired_to(&dirs), Offset(5));
 }
 
 /// All records of a new copy can be in its last segment. This one lacks the offsets 0 and 1.
 #[test]
-fn tombstones_may_have_expired_in_a_gap_of_the_last_segment_of_a_log_without_a_checkpoint() {
+fn a_log_without_a_checkpoint_may_lack_tombstones_in_its_last_segment() {
     let dirs = TestDirs::new();
     start_with_copy(&dirs, Offset(4), Offset(4)).checkpoint();
+    assert_eq!(recover_expired_to(&dirs), Offset(0));
 
     std::fs::remove_file(dirs.path("a").join("checkpoint")).unwrap();
-    assert_eq!(save_expired_to(&dirs.setup.start(dohle::host::world(), &compacted_image())), Offset(2));
+    assert_eq!(recover_expired_to(&dirs), Offset(2));
+}
+
+/// Such a log looks new, but an operator may have rescued it from a disk that had its checkpoint.
+#[test]
+fn a_log_that_the_last_run_has_created_but_not_listed_may_lack_tombstones() {
+    let dirs = TestDirs::new();
+    let node = start_with_copy(&dirs, Offset(4), Offset(4));
+    let checkpoint = std::fs::read_to_string(dirs.path("a").join("checkpoint")).unwrap();
+    assert!(checkpoint.contains(" running ") && !checkpoint.contains(NAME), "{checkpoint}");
+
+    drop(node);
+    assert_eq!(recover_expired_to(&dirs), Offset(2));
 }
