@@ -13,12 +13,8 @@ impl Log {
     pub(crate) fn find_last_gap_end(&self) -> Result<Offset, LogError> {
         let segments: Vec<_> = self.segments_with_ends().collect();
         for (segment, end) in segments.into_iter().rev() {
-            match self.find_last_gap_end_in(segment, end) {
-                Ok(None) => {}
-                Ok(Some(gap_end)) => return Ok(gap_end),
-                // The damage may hide a gap. It is reported when the records are read.
-                Err(error) if error.is_damage() => return Ok(end),
-                Err(error) => return Err(error),
+            if let Some(gap_end) = self.find_last_gap_end_in(segment, end)? {
+                return Ok(gap_end);
             }
         }
         Ok(Offset(0))

@@ -257,8 +257,13 @@ impl LogDirs {
         if request.settings.cleanup.compact.is_some() {
             opened.log.assume_compacted_to(opened.log.active_base());
         }
-        let expired_to = recover_expiry(&opened.log, offsets.expired_to, &request.settings)?;
-        opened.log.allow_expiry_to(expired_to);
+
+        // Damage must not count as a gap. A follower would then discard the only intact copy of those records.
+        match recover_expiry(&opened.log, offsets.expired_to, &request.settings) {
+            Ok(expired_to) => opened.log.allow_expiry_to(expired_to),
+            Err(error) if is_last_copy && error.is_damage() => opened.damage = opened.damage.or(Some(error)),
+            Err(error) => return Err(error),
+        }
 
         if let Some(cut) = &opened.truncated {
             let end = cut.end;

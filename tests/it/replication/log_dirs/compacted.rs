@@ -24,9 +24,13 @@ pub(super) fn start_with_four_segments(dirs: &TestDirs) -> (Node, Arc<Partition>
 
 /// Returns metadata in which the topic is compacted, so that a node knows that when it opens the log.
 pub(super) fn compacted_image() -> Image {
+    with_compaction(&image_of(TOPIC, NAME, leaderless()))
+}
+
+pub(super) fn with_compaction(image: &Image) -> Image {
     let scope = ConfigScope::Topic(TOPIC);
     let compact = MetadataRecord::ConfigSet { scope, key: "cleanup.policy".into(), value: "compact".into() };
-    with_records(&image_of(TOPIC, NAME, leaderless()), &[compact])
+    with_records(image, &[compact])
 }
 
 /// After an unclean election, a follower must copy a compacted log again instead of truncating it. Truncation could

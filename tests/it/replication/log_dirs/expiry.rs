@@ -1,6 +1,8 @@
 //! Tests how a log remembers the offset below which tombstones and transaction markers may have expired (R16).
 
-use super::compacted::{compacted_image, start_with_copy, start_with_four_segments};
+use dohle::metadata::partitions::ReplicaSet;
+
+use super::compacted::{compacted_image, start_with_copy, start_with_four_segments, with_compaction};
 use super::*;
 use crate::replication::cluster::{compact, finish_pass};
 
@@ -161,4 +163,29 @@ fn a_log_that_the_last_run_has_created_but_not_listed_may_lack_tombstones() {
 
     drop(node);
     assert_eq!(recover_expired_to(&dirs), Offset(2));
+}
+
+/// If the damage counted as a gap, a follower that has those records would discard them.
+#[test]
+fn a_damaged_log_without_a_checkpoint_opens_only_as_the_last_copy_and_outdates_no_follower() {
+    for is_last_copy in [false, true] {
+        let dirs = TestDirs::new();
+        let (node, partition) = start_with_four_segments(&dirs);
+        node.checkpoint();
+        let first_segment = partition.dir().join(format!("{:020}.log", 0));
+        let size = std::fs::read(&first_segment).unwrap().len();
+        std::fs::write(first_segment, vec![0; size]).unwrap();
+        std::fs::remove_file(dirs.path("a").join("checkpoint")).unwrap();
+
+        let mut assigned = leaderless();
+        if is_last_copy {
+            (assigned.replicas, assigned.state.elr) = ([ME].into(), ReplicaSet::at(0));
+        }
+        let node = dirs.setup.start(dohle::host::world(), &with_compaction(&image_of(TOPIC, NAME, assigned)));
+        if is_last_copy {
+            assert_eq!(save_expired_to(&node), Offset(0));
+        } else {
+            assert!(node.partitions.get(TOPIC, PARTITION).is_none());
+        }
+    }
 }
