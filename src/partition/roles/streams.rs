@@ -435,7 +435,7 @@ impl PartitionInner {
             FollowerEffect::WarnOutdated { log_end, expired_to } => tracing::warn!(
                 event = "log.outdated",
                 topic = %partition.name, partition = %partition.index, %log_end, %expired_to,
-                "copying a log again, because it lacks tombstones or transaction markers that may have expired"
+                "copying a compacted log from the start, because tombstones past this copy's end may have expired"
             ),
             FollowerEffect::SaveExpiry(expired_to) => {
                 self.log.inherit_expiry(expired_to);
