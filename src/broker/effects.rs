@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::{error, warn};
 
 use super::Broker;
@@ -86,12 +86,8 @@ impl EffectRunner {
                 PartitionEffect::ResetLog(partition, at, epoch) => {
                     self.in_flight.push(Box::pin(reset_log(self.broker.clone(), partition, at, epoch)));
                 }
-                PartitionEffect::Checkpoint(partition) => {
-                    let checkpoint = self.broker.request_checkpoint(&partition);
-                    self.in_flight.push(Box::pin(async move {
-                        checkpoint.written().await;
-                        partition.on_checkpointed();
-                    }));
+                PartitionEffect::SaveExpiry(partition) => {
+                    self.in_flight.push(Box::pin(save_expiry(self.broker.clone(), partition)));
                 }
                 PartitionEffect::Restart(partition) => {
                     self.in_flight.push(Box::pin(self.broker.clone().restart_replica(partition)));
@@ -226,6 +222,35 @@ fn save_records(broker: &Broker, partition: &Partition, from: Offset) -> Result<
         "backed up the records that this replica is about to truncate, because they may have been committed"
     );
     Ok(())
+}
+
+/// The time between two attempts to change a manifest, while its disk is full or its log is being moved.
+const MANIFEST_RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+async fn save_expiry(broker: Broker, partition: Arc<Partition>) {
+    let mut has_warned = false;
+    loop {
+        let log_dirs = Arc::clone(&broker.storage().log_dirs);
+        let replica = Arc::clone(&partition);
+        match broker.run_on_flusher(&partition, move || log_dirs.allow_missing_tombstones(&replica)).await {
+            Ok(true) => break,
+            _ if partition.is_out_of_use() => return,
+            Err(error) if !has_warned => {
+                has_warned = true;
+                warn!(
+                    event = "log.manifest_failed",
+                    topic = %partition.name,
+                    partition = %partition.index,
+                    %error,
+                    "failed to change a log's manifest, so the replica cannot copy records until a retry succeeds"
+                );
+            }
+            Ok(false) | Err(_) => {}
+        }
+        sleep(MANIFEST_RETRY_PAUSE).await;
+    }
+    broker.request_checkpoint(&partition).written().await;
+    partition.on_expiry_saved();
 }
 
 /// On a full disk, a log is reset (emptied) only if it has at least this size, as the reset itself needs space.

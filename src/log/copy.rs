@@ -224,6 +224,13 @@ impl Log {
         self.is_moving
     }
 
+    /// Returns a function that durably replaces the manifest, and must be called without the partition lock. Returns
+    /// `None` during a move, whose copy may already have the old manifest.
+    pub(crate) fn manifest_writer(&self) -> Option<impl FnOnce(&Manifest) -> Result<(), LogError> + use<>> {
+        let dir = self.dir.clone();
+        (!self.is_moving).then_some(move |manifest: &Manifest| manifest.write(&*dir.disk, &dir.path))
+    }
+
     /// Lists the files to copy. The indexes of the active segment are left out, because they are still being written.
     pub(crate) fn files(&self) -> Result<LogFiles, LogError> {
         self.check_usable()?;

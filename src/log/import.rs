@@ -45,6 +45,14 @@ struct Gap {
     epoch: LeaderEpoch,
 }
 
+/// The result of [`LogDir::import`].
+pub(crate) struct ImportedLog {
+    /// The number of gaps between the segments.
+    pub closed_gaps: usize,
+    /// Whether compaction has removed records, which may have included tombstones.
+    pub lacks_records: bool,
+}
+
 impl LogDir {
     /// Looks for the list by its name, so that one that cannot be opened still marks the log as a copy.
     pub(crate) fn has_segment_list(&self, log: &Path) -> Result<bool, LogError> {
@@ -109,15 +117,15 @@ impl LogDir {
         Ok(())
     }
 
-    /// Durably prepares a closed log, and returns the number of gaps that it had. Reads all of its batches.
+    /// Durably prepares a closed log. Reads all of its batches.
     ///
     /// Changes nothing and fails if a batch is invalid, or if the log has a gap and `is_compacted` is not set.
-    pub(crate) fn import(&self, log: &Path, log_start: Offset, is_compacted: bool) -> Result<usize, LogError> {
+    pub(crate) fn import(&self, log: &Path, log_start: Offset, is_compacted: bool) -> Result<ImportedLog, LogError> {
         let disk = &*self.disk;
         let (segments, empty_segments) = select_segments(disk, log, log_start).map_err(LogError::io(log))?;
 
         // Without compaction, a gap means that Kafka itself has lost records, or that a base offset is corrupt.
-        let (gaps, before_last_batch) = find_gaps(disk, log, &segments)?;
+        let FoundGaps { gaps, before_last_batch, lacks_records } = find_gaps(disk, log, &segments)?;
         let first_gap = gaps.first().map(|gap| &gap.offsets).unwrap_or(&before_last_batch);
         if !is_compacted && !first_gap.is_empty() {
             let problem = format!("the records from offset {} up to {} are missing", first_gap.start, first_gap.end);
@@ -141,7 +149,7 @@ impl LogDir {
             dir.remove(*base, FileKind::TimeIndex)?;
         }
         dir.sync()?;
-        Ok(gaps.len())
+        Ok(ImportedLog { closed_gaps: gaps.len(), lacks_records })
     }
 
     /// Durably records that a closed log may begin at `start`, although Kafka's files do not confirm that.
@@ -196,15 +204,26 @@ fn select_segments(disk: &dyn Disk, log: &Path, log_start: Offset) -> io::Result
     Ok((kept, empty))
 }
 
-/// Verifies every batch. Returns the gaps between the segments, and the unused offsets right before the last batch.
-/// Those are the only sign of a corrupt base offset in that batch, because no other batch follows it.
+/// The unused offsets of a log.
+struct FoundGaps {
+    /// The gaps between the segments.
+    gaps: Vec<Gap>,
+    /// The unused offsets right before the last batch. They are the only sign of a corrupt base offset in that batch,
+    /// because no other batch follows it.
+    before_last_batch: Range<Offset>,
+    /// Whether any offset has no record, even one within a segment or a batch.
+    lacks_records: bool,
+}
+
+/// Verifies every batch, and finds the unused offsets.
 ///
 /// Kafka was stopped cleanly, so even an invalid end of the last segment shows damage. Recovery would take it for an
 /// incomplete write, and truncate it.
-fn find_gaps(disk: &dyn Disk, log: &Path, segments: &[SegmentFile]) -> Result<(Vec<Gap>, Range<Offset>), LogError> {
+fn find_gaps(disk: &dyn Disk, log: &Path, segments: &[SegmentFile]) -> Result<FoundGaps, LogError> {
     let epochs = read_epochs(disk, log).map_err(LogError::io(log))?;
     let mut last_batch_epoch = None;
     let mut before_last_batch = Range::default();
+    let mut lacks_records = false;
     let mut gaps = Vec::new();
     for (index, (base, path)) in segments.iter().enumerate() {
         let following = segments.get(index + 1);
@@ -215,6 +234,7 @@ fn find_gaps(disk: &dyn Disk, log: &Path, segments: &[SegmentFile]) -> Result<(V
             let describe = |defect| format!("the batch at byte {} is invalid: {defect}", scan.position());
             let header = header.map_err(|defect| bad_copy_error(path, describe(defect)))?;
             before_last_batch = end..header.base_offset;
+            lacks_records |= end.plus(i64::from(header.count)) < header.next_offset();
             end = header.next_offset();
             last_batch_epoch = Some(header.leader_epoch);
             scan.skip(&header);
@@ -229,7 +249,8 @@ fn find_gaps(disk: &dyn Disk, log: &Path, segments: &[SegmentFile]) -> Result<(V
         };
         gaps.push(Gap { offsets: end..*next, segment: path.clone(), position: scan.position(), epoch });
     }
-    Ok((gaps, before_last_batch))
+    lacks_records |= !gaps.is_empty();
+    Ok(FoundGaps { gaps, before_last_batch, lacks_records })
 }
 
 /// Like [`BatchScanner::ordered_header`], but also verifies the batch's checksum.

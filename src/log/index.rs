@@ -229,6 +229,18 @@ impl<E: IndexEntry> Index<E> {
         (self.stored, self.buffered.clone())
     }
 
+    /// Reads all entries into memory.
+    pub(super) fn read_all(&self, dir: &SegmentDir) -> Result<Vec<E>, LogError> {
+        let mut entries = Vec::new();
+        if self.is_stored() {
+            let stored = IndexFile::open(dir, self.base, E::KIND, self.stored)?;
+            let read = stored.read_block(0, self.stored, Wait::Yes);
+            entries = read.map_err(LogError::io(dir.file_path(self.base, E::KIND)))?;
+        }
+        entries.extend(&self.buffered);
+        Ok(entries)
+    }
+
     /// Closes the file and frees unused memory. Buffered entries are kept.
     pub(super) fn release(&mut self) {
         self.file = None;

@@ -15,8 +15,9 @@
 //! Kafka writes a single space before the version. With two, a manifest that a crash has cut short cannot pass for
 //! Kafka's file, which marks its directory as a copy from Kafka.
 //!
-//! A manifest is written when its copy is created, and again when its last user changes. A copy from Kafka gets one
-//! when a start finds it, with the further line `import: pending` until it is first opened.
+//! A manifest is written when its copy is created, and again when its last user changes. It gets the further line
+//! `tombstones: may be missing` before the copy first lacks an expired one. A copy from Kafka gets a manifest when a
+//! start finds it, with the line `import: pending` until it is first opened.
 
 use std::fmt;
 use std::path::Path;
@@ -29,6 +30,7 @@ use crate::base::ids::{BootstrapId, BrokerEpoch, LeaderEpoch, LogState, NodeId, 
 pub(crate) const MANIFEST_FILE: &str = "partition.metadata";
 const KAFKA_PREFIX: &str = "version: 0\ntopic_id: ";
 const OWN_PREFIX: &str = "version:  0\ntopic_id: ";
+const MAY_LACK_TOMBSTONES: &str = "tombstones: may be missing\n";
 const IMPORT_PENDING: &str = "import: pending\n";
 
 /// Identifies one copy of a replica's log among those that a broker has created. A later copy has a greater value. A
@@ -89,6 +91,10 @@ pub struct Manifest {
     pub state: LogState,
     /// The bootstrap of the cluster that last had the copy as a replica.
     pub last_user: Option<BootstrapId>,
+    /// Whether the copy may lack tombstones or transaction markers that have expired (R16). The checkpoint says up to
+    /// which offset. If it is lost, this shows that the log must be searched, which the topic's settings cannot do,
+    /// because its compaction may have been switched off.
+    pub may_lack_tombstones: bool,
     /// Whether the segments are still as Kafka has written them, and may therefore have gaps between them.
     pub is_import_pending: bool,
 }
@@ -114,6 +120,7 @@ impl Manifest {
             leader_epoch: LeaderEpoch(-1),
             state: LogState::Truncated,
             last_user: None,
+            may_lack_tombstones: true,
             is_import_pending: false,
         }
     }
@@ -124,14 +131,15 @@ impl Manifest {
     }
 
     pub(super) fn encode(&self) -> String {
-        let Self { topic, partition, generation, node, leader_epoch, state, last_user, is_import_pending } = self;
+        let Self { topic, partition, generation, node, leader_epoch, state, .. } = self;
         let mut body = format!(
             "{OWN_PREFIX}{topic}\npartition: {partition}\ngeneration: {generation}\n\
              created: node {node}, leader epoch {leader_epoch}, {}\n",
             state.name()
         );
-        body.extend(last_user.map(|bootstrap| format!("used by: {bootstrap}\n")));
-        body.extend(is_import_pending.then_some(IMPORT_PENDING));
+        body.extend(self.last_user.map(|bootstrap| format!("used by: {bootstrap}\n")));
+        body.extend(self.may_lack_tombstones.then_some(MAY_LACK_TOMBSTONES));
+        body.extend(self.is_import_pending.then_some(IMPORT_PENDING));
         format!("{body}crc: {:08x}\n", crc32c::crc32c(body.as_bytes()))
     }
 
@@ -145,8 +153,17 @@ impl Manifest {
         let leader_epoch = LeaderEpoch(created.next()?.strip_prefix("leader epoch ")?.parse().ok()?);
         let state = LogState::named(created.next()?)?;
         let last_user = lines.next()?.strip_prefix("used by: ").and_then(|bootstrap| bootstrap.parse().ok());
-        let is_import_pending = text.contains(IMPORT_PENDING);
-        let manifest = Self { topic, partition, generation, node, leader_epoch, state, last_user, is_import_pending };
+        let manifest = Self {
+            topic,
+            partition,
+            generation,
+            node,
+            leader_epoch,
+            state,
+            last_user,
+            may_lack_tombstones: text.contains(MAY_LACK_TOMBSTONES),
+            is_import_pending: text.contains(IMPORT_PENDING),
+        };
         // Encoding it again verifies the checksum.
         (manifest.encode() == text).then_some(manifest)
     }
@@ -189,6 +206,8 @@ mod tests {
         let unknown = Manifest::unknown(topic, PartitionIndex(3));
         assert_eq!(read(unknown.encode().as_bytes()), FoundManifest::Valid(unknown));
         let last_user = Some(BootstrapId(Uuid([8; 16])));
+        let complete = Manifest { may_lack_tombstones: false, ..unknown };
+        assert_eq!(read(complete.encode().as_bytes()), FoundManifest::Valid(complete));
         let manifest = Manifest { generation, last_user, is_import_pending: true, ..unknown };
         let text = manifest.encode().into_bytes();
         assert_eq!(read(&text), FoundManifest::Valid(manifest));

@@ -125,6 +125,11 @@ impl Segment {
         self.times.last().and_then(|_| self.offsets.last()).copied()
     }
 
+    /// Reads the whole offset index into memory. Blocks on disk I/O.
+    pub(super) fn read_offset_index(&self, dir: &SegmentDir) -> Result<Vec<OffsetEntry>, LogError> {
+        self.offsets.read_all(dir)
+    }
+
     /// Returns the kinds of the index files that the segment has. Only a segment with records has any.
     pub(super) fn stored_indexes(&self) -> impl Iterator<Item = FileKind> + use<> {
         let aborted = self.aborted.as_ref().is_some_and(|index| index.is_stored()).then_some(FileKind::TxnIndex);

@@ -47,8 +47,9 @@ pub enum PartitionEffect {
     /// Empties a follower's log and restarts it at the given offset, unless the leader epoch has changed. Used when the
     /// follower is behind the leader's log start offset, or needs a full new copy. Runs on a worker thread.
     ResetLog(Arc<Partition>, Offset, LeaderEpoch),
-    /// Writes a checkpoint with the partition's current offsets, and then calls `Partition::on_checkpointed`.
-    Checkpoint(Arc<Partition>),
+    /// Durably records that the log may lack tombstones below its `expired_to` (R16), and then calls
+    /// `Partition::on_expiry_saved`.
+    SaveExpiry(Arc<Partition>),
     /// Performs the steps of `Partition::next_restart_work` until there are none (`broker/restarts.rs`).
     Restart(Arc<Partition>),
     /// Opens a replication stream to the leader after the given delay in milliseconds.

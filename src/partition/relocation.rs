@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::state::Partition;
 use crate::base::ids::Offset;
-use crate::log::{LogCopy, LogError, LogFiles};
+use crate::log::{LogCopy, LogError, LogFiles, Manifest};
 
 impl Partition {
     /// Marks the start or the end of a move. The log is not compacted in between. Waits for a running flush.
@@ -16,6 +16,16 @@ impl Partition {
             state.log.set_moving(is_moving);
             state.mark_used(self, effects);
         });
+    }
+
+    /// Durably replaces the log's manifest, and calls `on_written` before a move can begin. Returns false without doing
+    /// either if the log is being moved. Blocks on disk I/O.
+    pub(crate) fn replace_manifest(&self, manifest: &Manifest, on_written: impl FnOnce()) -> Result<bool, LogError> {
+        let _flush_guard = self.lock_flush();
+        let Some(write) = self.lock().log.manifest_writer() else { return Ok(false) };
+        write(manifest)?;
+        on_written();
+        Ok(true)
     }
 
     pub(crate) fn log_files(&self) -> Result<LogFiles, LogError> {

@@ -107,8 +107,8 @@ pub(super) struct PartitionInner {
     pub(super) is_disk_full: bool,
     /// The time before which a follower opens no stream, because it has just run out of file descriptors or memory.
     pub(super) follow_after: Millis,
-    /// Whether a `PartitionEffect::Checkpoint` is queued or running. A follower opens no stream until it is done.
-    pub(super) awaits_checkpoint: bool,
+    /// Whether a `PartitionEffect::SaveExpiry` is queued or running. A follower opens no stream until it is done.
+    pub(super) is_saving_expiry: bool,
     /// Set while a coordinator uses this partition as its log, and must therefore be its only writer.
     pub(super) has_coordinator: bool,
     /// Set once the failure of this log or its log directory has been reported to the broker.
@@ -288,7 +288,7 @@ impl Partition {
             tiering: TieringState::default(),
             is_disk_full: false,
             follow_after: Millis(0),
-            awaits_checkpoint: false,
+            is_saving_expiry: false,
             has_coordinator: false,
             failure_reported: false,
             truncations: 0,

@@ -151,6 +151,9 @@ async fn begin_pass(
                 return Ok(None);
             }
             let Some(limit) = log_dirs.compaction_limit(disk, &partition) else { return Ok(None) };
+            if limit.expiry > Offset(0) && !log_dirs.allow_missing_tombstones(&partition)? {
+                return Ok(None);
+            }
             let planned = DirtyRange { until: limit.until.min(current.until), ..current };
             partition.begin_compaction(&planned, limit.expiry, key_bytes)
         };

@@ -12,6 +12,7 @@ mod catalog;
 mod checkpoint;
 mod cordon;
 mod dir;
+mod expiry;
 mod last_run;
 mod open;
 mod relocation;

@@ -160,6 +160,11 @@ impl BatchScanner {
         self.position += header.size() as u64;
     }
 
+    /// Continues at the batch at `position`, which must be within the file.
+    pub(crate) fn seek(&mut self, position: u64) {
+        self.position = position;
+    }
+
     /// Returns exactly `len` bytes from position `at`. `len` must not exceed the buffer size.
     fn window(&mut self, at: u64, len: usize) -> io::Result<&[u8]> {
         if self.buffered(at, len).is_none() {

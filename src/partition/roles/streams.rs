@@ -230,7 +230,7 @@ impl Partition {
             // An earlier truncation must be durable before new records follow it. Until then, a power loss can bring
             // back the records that it removed.
             let can_follow = matches!(state.role, Role::Following(_)) && !state.is_disk_full;
-            if !can_follow || state.awaits_checkpoint || state.defer_open(self, effects) {
+            if !can_follow || state.is_saving_expiry || state.defer_open(self, effects) {
                 return None;
             }
 
@@ -273,10 +273,10 @@ impl Partition {
         });
     }
 
-    /// Lets a follower replicate again after a [`PartitionEffect::Checkpoint`] is done.
-    pub fn on_checkpointed(self: &Arc<Self>) {
+    /// Lets a follower replicate again after a [`PartitionEffect::SaveExpiry`] is done.
+    pub fn on_expiry_saved(self: &Arc<Self>) {
         self.with_state(|state, effects| {
-            state.awaits_checkpoint = false;
+            state.is_saving_expiry = false;
             if matches!(state.role, Role::Following(_)) {
                 effects.push(PartitionEffect::Open(Arc::clone(self), 0));
             }
@@ -439,8 +439,8 @@ impl PartitionInner {
             ),
             FollowerEffect::SaveExpiry(expired_to) => {
                 self.log.inherit_expiry(expired_to);
-                self.awaits_checkpoint = true;
-                effects.push(PartitionEffect::Checkpoint(Arc::clone(partition)));
+                self.is_saving_expiry = true;
+                effects.push(PartitionEffect::SaveExpiry(Arc::clone(partition)));
             }
             FollowerEffect::Ack(ack) => effects.acknowledge(self.follower().acks.as_ref(), ack),
             // Producers from this replica's time as leader may still be waiting for a commit.

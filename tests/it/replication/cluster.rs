@@ -31,10 +31,11 @@ use dohle::partition::{
 use dohle::quorum::{Quorum, SetOnce};
 use dohle::record::check::TimestampType;
 use dohle::record::{Batch, BatchBuilder};
-use dohle::replication_rules::Durability;
+use dohle::replication_rules::effect::OpenResponse;
 use dohle::replication_rules::follower::Leadership;
 use dohle::replication_rules::isr::{BrokerStatus, IsrPolicy, ProposalOutcome, ReplicaInfo};
 use dohle::replication_rules::leader::{Acks, LeaderAssignment};
+use dohle::replication_rules::{Durability, StreamId};
 use dohle::replication_streams::{BrokerView, ReplicationFollower, ReplicationLeader};
 use dohle::server::peer_port::{PeerPort, PeerServices};
 use dohle::server::peer_services;
@@ -44,6 +45,7 @@ use tokio::sync::oneshot::Receiver;
 use tokio::time::{interval, timeout};
 use tonic::transport::Server;
 
+use super::AckCounter;
 pub const CLUSTER: ClusterId = ClusterId(Uuid([9; 16]));
 pub const TOPIC: TopicId = TopicId(Uuid([7; 16]));
 pub const TIMEOUT: Duration = Duration::from_secs(20);
@@ -343,6 +345,13 @@ impl Broker {
     }
 }
 
+/// Makes a partition follow a leader, opens `stream` to it, and delivers its response.
+pub fn follow(partition: &Arc<Partition>, leadership: Leadership, stream: StreamId, response: OpenResponse) {
+    partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
+    partition.open(stream, Arc::new(AckCounter::default())).expect("the follower should open a stream");
+    partition.on_opened(stream, response, Vec::new());
+}
+
 pub fn batch(index: i32, records: usize, bytes: usize) -> Batch {
     let mut builder = BatchBuilder::new();
     let value: Vec<u8> = (0..bytes).map(|at| (at * 31 + index as usize) as u8).collect();
@@ -424,7 +433,7 @@ impl BrokerParts {
                     partition.tick();
                 });
             }
-            PartitionEffect::Checkpoint(partition) => partition.on_checkpointed(),
+            PartitionEffect::SaveExpiry(partition) => partition.on_expiry_saved(),
             PartitionEffect::Maintenance(_) => {} // the tests run maintenance explicitly
             PartitionEffect::Tier(..) => {}       // these brokers have no controller and no store
             PartitionEffect::Restart(_) => panic!("the test machine has no remote store"),

@@ -297,6 +297,26 @@ fn gaps_between_kafkas_segments_are_closed_only_if_the_topic_is_compacted() {
     assert_eq!(migration.list_batches(2), [(2, 1), (3, 0)]);
 }
 
+/// The topic's compaction may have been switched off in Kafka, after tombstones had expired.
+#[test]
+fn a_copy_from_kafka_may_lack_tombstones_only_if_it_has_a_gap() {
+    for (removed, expired_to) in [(None, 0), (Some(1), 2)] {
+        let migration = Migration::new();
+        migration.copy_partition(0);
+        let mut batches = migration.read_segment(0);
+        batches.retain(|batch| Some(batch.header().base_offset.0) != removed);
+        let parts: Vec<&[u8]> = batches.iter().flat_map(Batch::parts).map(|part| &part[..]).collect();
+        fs::write(migration.segment_path(0), parts.concat()).unwrap();
+        write_segment_sizes(&migration.copy_path());
+
+        let node = migration.start_with_policy("delete");
+        node.checkpoint();
+        assert_eq!(node.log_dirs.compaction_limit(0, &node.replica(TOPIC)).unwrap().expiry, Offset(expired_to));
+        let manifest = fs::read_to_string(migration.copy_path().join("partition.metadata")).unwrap();
+        assert_eq!(manifest.contains("tombstones: may be missing"), removed.is_some());
+    }
+}
+
 #[test]
 fn a_gap_at_the_start_gets_the_epoch_of_the_first_batch_if_kafka_has_lost_its_epoch_file() {
     let migration = Migration::new();

@@ -27,7 +27,7 @@ use tempfile::TempDir;
 
 use self::compacted::compacted_settings;
 use super::AckCounter;
-use super::cluster::{batch, flush, settings};
+use super::cluster::{batch, flush, follow, settings};
 use super::node::{
     ME, NAME, Node, OTHER, PARTITION, Setup, TOPIC, copies, image_of, lead_and_append, leaderless, led_by_first,
     new_machine, sole_leader, topic_records, with_records,
@@ -539,9 +539,7 @@ fn a_follower_flushes_while_a_reassignment_adds_it() {
         let partition = node.replica(TOPIC);
         let (stream, leader_epoch, zero) = (StreamId(1), LeaderEpoch(1), Offset(0));
         let leadership = Leadership { is_being_added, ..leadership(leader_epoch) };
-        partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
-        partition.open(stream, Arc::new(AckCounter::default())).expect("the replica is a follower");
-        partition.on_opened(stream, OpenResponse::ok(zero, zero), Vec::new());
+        follow(&partition, leadership, stream, OpenResponse::ok(zero, zero));
 
         let mut copied = batch(0, 1, 10);
         copied.assign(zero, leader_epoch);
@@ -560,16 +558,12 @@ fn leadership(leader_epoch: LeaderEpoch) -> Leadership {
 /// Makes a partition follow a leader that was elected uncleanly in epoch 1, and whose log diverges at `end`.
 pub(super) fn diverge_at(partition: &Arc<Partition>, end: Offset) {
     let leadership = Leadership { unclean_epoch: Some(LeaderEpoch(1)), ..leadership(LeaderEpoch(1)) };
-    partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
-    partition.open(StreamId(1), Arc::new(AckCounter::default())).expect("the replica is a follower");
-    partition.on_opened(StreamId(1), OpenResponse::Diverged(EpochEnd { epoch: LeaderEpoch(0), end }), Vec::new());
+    follow(partition, leadership, StreamId(1), OpenResponse::Diverged(EpochEnd { epoch: LeaderEpoch(0), end }));
 }
 
 /// Makes a partition follow a leader whose log start offset is beyond the partition's log end offset.
 fn fall_behind(partition: &Arc<Partition>, log_start: Offset, leader_epoch: LeaderEpoch) {
-    partition.apply_role(&TargetRole::Follow(leadership(leader_epoch))).unwrap();
-    partition.open(StreamId(1), Arc::new(AckCounter::default())).expect("the replica is a follower");
-    partition.on_opened(StreamId(1), OpenResponse::OutOfRange { log_start }, Vec::new());
+    follow(partition, leadership(leader_epoch), StreamId(1), OpenResponse::OutOfRange { log_start });
 }
 
 #[test]

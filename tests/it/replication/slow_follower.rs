@@ -1,6 +1,5 @@
 //! Tests what a leader sends, mostly to a follower that reads slowly. The follower uses tonic's generated client.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::ids::{LeaderEpoch, NodeId, Offset};
@@ -9,7 +8,6 @@ use dohle::grpc::replication::follower_frame::Frame as FollowerMessage;
 use dohle::grpc::replication::leader_frame::Frame as LeaderMessage;
 use dohle::grpc::replication::replication_client::ReplicationClient;
 use dohle::grpc::{Streaming, replication as proto};
-use dohle::partition::TargetRole;
 use dohle::replication_rules::StreamId;
 use dohle::replication_rules::effect::OpenResponse;
 use dohle::replication_rules::follower::{DataHeader, Leadership, Watermarks};
@@ -21,8 +19,7 @@ use tokio::sync::mpsc::{self, Sender};
 use tokio::time::{interval, timeout};
 use tonic::transport::Endpoint;
 
-use super::AckCounter;
-use super::cluster::{CLUSTER, Cluster, TIMEOUT, TOPIC, batch, block_on};
+use super::cluster::{CLUSTER, Cluster, TIMEOUT, TOPIC, batch, block_on, follow};
 
 /// The first byte of a connection for regular replication.
 const LIVE_LANE: u8 = 0xd1;
@@ -130,9 +127,7 @@ fn copy_compacted_records(cluster: &Cluster) {
     // The leader is not registered, so the broker does not open a stream of its own.
     let leader = NodeId(9);
     let leadership = Leadership { leader, leader_epoch, unclean_epoch: None, is_being_added: false, is_in_isr: true };
-    partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
-    partition.open(stream, Arc::new(AckCounter::default())).expect("the replica is a follower");
-    partition.on_opened(stream, OpenResponse::ok(high_watermark, Offset(0)), Vec::new());
+    follow(&partition, leadership, stream, OpenResponse::ok(high_watermark, Offset(0)));
 
     let mut copied = batch(0, 4, 10);
     copied.assign(Offset(0), leader_epoch);

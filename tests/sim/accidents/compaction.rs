@@ -9,7 +9,8 @@ use bytes::Bytes;
 use dohle::base::ids::{Offset, PartitionIndex};
 use dohle::client::{Consumer, Producer, ProducerOptions, TopicPartition};
 use dohle::controller::{
-    Command, ConfigTarget, CreateTopics, DeleteTopics, ElectLeaders, ElectionKind, NewTopic, TopicNameOrId,
+    AlterReassignments, Command, ConfigTarget, CreateTopics, DeleteTopics, ElectLeaders, ElectionKind, NewTopic,
+    Reassignment, TopicNameOrId,
 };
 use dohle::kafka_wire::Text;
 use dohle::metadata::Image;
@@ -40,8 +41,7 @@ pub fn key_is_deleted_while_a_replica_is_away(cluster: &mut TestCluster<'_>) -> 
     create_compacted_topic(cluster, absent, VOTERS, ("segment.ms", "1000"))?;
     let first = write(cluster, DELETED_KEY, Some("value"))?;
     cluster.hosts.advance(Duration::from_secs(1))?;
-    cluster.hosts.kill(absent);
-    cluster.wait_for("the replica is fenced", |image| !image.nodes().is_active(node_at(absent)))?;
+    kill_and_await_fencing(cluster, absent)?;
 
     write(cluster, DELETED_KEY, None)?;
     let last = compact_past_delete_retention(cluster)?;
@@ -65,8 +65,8 @@ pub fn key_is_deleted_while_a_replica_is_away(cluster: &mut TestCluster<'_>) -> 
 }
 
 /// A replica is restored from a copy that has a key, after that key's tombstone has expired on all replicas. It must
-/// not serve the key again, even if the other replicas have crashed since, and either they have lost their checkpoints
-/// or the topic is no longer compacted.
+/// not serve the key again, even if the topic is no longer compacted, and the other replicas have been replaced, have
+/// crashed and have lost their checkpoints since.
 pub fn old_copy_of_a_compacted_log_returns(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.extra_flags = "--set log.cleaner.backoff.ms=200".into();
     start_and_fill(cluster, 3)?;
@@ -77,16 +77,22 @@ pub fn old_copy_of_a_compacted_log_returns(cluster: &mut TestCluster<'_>) -> Out
     write(cluster, DELETED_KEY, None)?;
     expect_removal_everywhere(cluster)?;
 
-    let is_still_compacted = cluster.rng.chance(70);
-    if !is_still_compacted {
+    if cluster.rng.chance(60) {
         cluster.set_config(ConfigTarget::Topic(USERS.to_owned()), "cleanup.policy", "delete")?;
     }
-    cluster.hosts.kill(restored);
-    cluster.wait_for("the replica is fenced", |image| !image.nodes().is_active(node_at(restored)))?;
+
+    // A new replica lacks the tombstone too, although its own cleaner may never run.
+    let others = || (0..VOTERS).filter(move |node| *node != restored);
+    if cluster.rng.chance(50) {
+        reassign(cluster, [restored])?;
+        reassign(cluster, [restored].into_iter().chain(others()))?;
+    }
+
+    kill_and_await_fencing(cluster, restored)?;
     cluster.kill_all();
     cluster.restore(&copy)?;
-    if is_still_compacted && cluster.rng.chance(70) {
-        (0..VOTERS).filter(|node| *node != restored).for_each(|node| cluster.delete(node, &["log/checkpoint"]));
+    if cluster.rng.chance(70) {
+        others().for_each(|node| cluster.delete(node, &["log/checkpoint"]));
     }
     cluster.start_all(0..cluster.size)?;
     cluster.wait_until_healthy()?;
@@ -132,6 +138,20 @@ pub fn compaction_outlasts_the_delete_retention(cluster: &mut TestCluster<'_>) -
         }
     }
     Err("the slow pass did not finish".to_owned())
+}
+
+fn reassign(cluster: &mut TestCluster<'_>, nodes: impl IntoIterator<Item = usize>) -> Outcome {
+    let replicas = Some(nodes.into_iter().map(node_at).collect());
+    let partitions = vec![Reassignment { topic: USERS.to_owned(), partition: PARTITION, replicas }];
+    let reassignments = AlterReassignments { partitions, keeps_replication_factor: false, throttle: None };
+    cluster.submit(Command::AlterReassignments(reassignments))?;
+    cluster.hosts.advance(CLEANER_INTERVAL)?;
+    cluster.wait_until_healthy()
+}
+
+fn kill_and_await_fencing(cluster: &mut TestCluster<'_>, node: usize) -> Outcome {
+    cluster.hosts.kill(node);
+    cluster.wait_for("the replica is fenced", |image| !image.nodes().is_active(node_at(node)))
 }
 
 /// Deletes a key, and lets every replica but the leader compact its log. Returns the leader and the written offsets.

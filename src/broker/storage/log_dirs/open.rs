@@ -9,7 +9,8 @@ use std::sync::{Arc, MutexGuard};
 use tracing::{error, info, warn};
 
 use super::LogDirs;
-use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, SavedOffsets, User};
+use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, User};
+use super::expiry::recover_expiry;
 use crate::base::ids::{LogState, Offset, PartitionIndex};
 use crate::broker::storage::copies::{Access, Assignment, Disposition};
 use crate::log::{
@@ -123,8 +124,8 @@ impl LogDirs {
     fn open_existing(&self, id: CopyId, entry: &Entry, request: &OpenRequest<'_>) -> Result<Arc<Partition>, OpenError> {
         let open = || {
             self.check_room_for_tail(entry)?;
-            self.finish_import(id, entry, request)?;
-            self.recover(id, entry, request)
+            let manifest = self.finish_import(id, entry, request)?;
+            self.recover(id, &Entry { manifest, ..entry.clone() }, request)
         };
         let partition = open().map_err(|error| {
             let bytes = self.dirs[entry.disk].files.size_of(&self.locate(entry).path).ok();
@@ -177,25 +178,27 @@ impl LogDirs {
     }
 
     /// Prepares a log that was copied from Kafka. That closes the gaps between its segments, so it must happen only
-    /// once, or a segment that is lost later would go unnoticed.
-    fn finish_import(&self, id: CopyId, entry: &Entry, request: &OpenRequest<'_>) -> Result<(), LogError> {
+    /// once, or a segment that is lost later would go unnoticed. Returns the manifest that the log has afterwards.
+    fn finish_import(&self, id: CopyId, entry: &Entry, request: &OpenRequest<'_>) -> Result<Manifest, LogError> {
         if !entry.manifest.is_import_pending {
-            return Ok(());
+            return Ok(entry.manifest);
         }
         let dir = &self.dirs[entry.disk];
         let path = self.locate(entry).path;
         let start = entry.offsets.log_start;
         dir.files.check_copy(&path, start, entry.is_start_unknown)?;
         let is_compacted = request.settings.cleanup.compact.is_some();
-        let closed_gaps = dir.retry_with_spare(|| dir.files.import(&path, start, is_compacted))?;
+        let imported = dir.retry_with_spare(|| dir.files.import(&path, start, is_compacted))?;
 
-        let manifest = Manifest { is_import_pending: false, ..entry.manifest };
+        let manifest =
+            Manifest { may_lack_tombstones: imported.lacks_records, is_import_pending: false, ..entry.manifest };
         dir.retry_with_spare(|| manifest.write(&*dir.gate, &path))?;
         dir.files.remove_segment_list(&path)?;
         self.catalog().update(id, |entry| entry.manifest = manifest);
         let path = path.display();
+        let closed_gaps = imported.closed_gaps;
         info!(event = "partition.imported", %path, closed_gaps, "took over a log from Kafka");
-        Ok(())
+        Ok(manifest)
     }
 
     /// Opens a log. A damaged one is opened only if it is the last copy. Any other is better copied from a leader,
@@ -258,9 +261,8 @@ impl LogDirs {
             opened.log.assume_compacted_to(opened.log.active_base());
         }
 
-        // Damage must not count as a gap. A follower would then discard the only intact copy of those records.
-        match recover_expiry(&opened.log, offsets.expired_to, &request.settings) {
-            Ok(expired_to) => opened.log.allow_expiry_to(expired_to),
+        match recover_expiry(&mut opened, entry) {
+            Ok(()) => {}
             Err(error) if is_last_copy && error.is_damage() => opened.damage = opened.damage.or(Some(error)),
             Err(error) => return Err(error),
         }
@@ -358,6 +360,7 @@ impl LogDirs {
             leader_epoch: request.assigned.state.leader_epoch,
             state,
             last_user: Some(self.bootstrap),
+            may_lack_tombstones: false,
             is_import_pending: false,
         };
         let entry =
@@ -506,20 +509,6 @@ fn has_other_records(opened: &RecoveredLog, entry: &Entry, is_last_copy: bool) -
     let is_end_known = entry.shutdown == LastShutdown::CleanStop && saved.recovery_point > Offset(0);
     let has_grown = is_end_known && log.log_end() > saved.recovery_point;
     Ok(has_grown || !log.matches(saved.fingerprint, saved.log_start..saved.recovery_point)?)
-}
-
-/// Returns the offset below which tombstones and transaction markers may have expired in an opened log (R16).
-fn recover_expiry(log: &Log, saved: Offset, settings: &TopicSettings) -> Result<Offset, LogError> {
-    if saved != SavedOffsets::UNKNOWN_EXPIRY {
-        return Ok(saved);
-    }
-
-    // Without a checkpoint, as in a copy from Kafka, any missing record may have been a tombstone. A higher estimate
-    // could cover uncommitted records, and empty a follower that has all committed ones.
-    match settings.cleanup.compact {
-        Some(_) => log.find_last_gap_end(),
-        None => Ok(Offset(0)),
-    }
 }
 
 /// Returns the damage that a log's own files do not reveal, but its checkpoint or its settings do.

@@ -23,14 +23,10 @@ pub(super) fn start_with_four_segments(dirs: &TestDirs) -> (Node, Arc<Partition>
 }
 
 /// Returns metadata in which the topic is compacted, so that a node knows that when it opens the log.
-pub(super) fn compacted_image() -> Image {
-    with_compaction(&image_of(TOPIC, NAME, leaderless()))
-}
-
-pub(super) fn with_compaction(image: &Image) -> Image {
+fn compacted_image() -> Image {
     let scope = ConfigScope::Topic(TOPIC);
     let compact = MetadataRecord::ConfigSet { scope, key: "cleanup.policy".into(), value: "compact".into() };
-    with_records(image, &[compact])
+    with_records(&image_of(TOPIC, NAME, leaderless()), &[compact])
 }
 
 /// After an unclean election, a follower must copy a compacted log again instead of truncating it. Truncation could
@@ -222,9 +218,7 @@ pub(super) fn start_with_copy(dirs: &TestDirs, compacted_to: Offset, high_waterm
 
     let stream = StreamId(1);
     let epoch = LeaderEpoch(0);
-    partition.apply_role(&TargetRole::Follow(leadership(epoch))).unwrap();
-    partition.open(stream, Arc::new(AckCounter::default())).unwrap();
-    partition.on_opened(stream, OpenResponse::ok(high_watermark, Offset(0)), Vec::new());
+    follow(&partition, leadership(epoch), stream, OpenResponse::ok(high_watermark, Offset(0)));
 
     let mut copied = [batch(0, 1, 10), batch(0, 1, 10)];
     copied[0].assign(Offset(2), epoch);

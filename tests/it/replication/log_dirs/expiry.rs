@@ -1,8 +1,6 @@
 //! Tests how a log remembers the offset below which tombstones and transaction markers may have expired (R16).
 
-use dohle::metadata::partitions::ReplicaSet;
-
-use super::compacted::{compacted_image, start_with_copy, start_with_four_segments, with_compaction};
+use super::compacted::{start_with_copy, start_with_four_segments};
 use super::*;
 use crate::replication::cluster::{compact, finish_pass};
 
@@ -14,10 +12,13 @@ fn save_expired_to(node: &Node) -> Offset {
 
 /// Opens a stream to a leader in whose log tombstones below `expired_to` may have expired.
 fn connect(partition: &Arc<Partition>, stream: StreamId, expired_to: Offset) {
-    partition.apply_role(&TargetRole::Follow(leadership(LeaderEpoch(0)))).unwrap();
-    partition.open(stream, Arc::new(AckCounter::default())).expect("the follower should open a stream");
     let accepted = OpenResponse::Ok { high_watermark: Offset(20), log_start: Offset(0), expired_to };
-    partition.on_opened(stream, accepted, Vec::new());
+    follow(partition, leadership(LeaderEpoch(0)), stream, accepted);
+}
+
+/// Changes the manifest, as a broker does before its log first lacks a tombstone.
+fn allow_missing_tombstones(node: &Node) {
+    assert!(node.log_dirs.allow_missing_tombstones(&node.replica(TOPIC)).unwrap());
 }
 
 /// Sends the first two records of the log on `stream`, and returns the follower's log end.
@@ -38,9 +39,10 @@ fn start_with_unfinished_copy(dirs: &TestDirs) -> Node {
     assert!(partition.open(StreamId(2), Arc::new(AckCounter::default())).is_none());
 
     let effects = node.context.effects.next().now_or_never().unwrap();
-    assert!(effects.iter().any(|effect| matches!(effect, PartitionEffect::Checkpoint(_))));
+    assert!(effects.iter().any(|effect| matches!(effect, PartitionEffect::SaveExpiry(_))));
+    allow_missing_tombstones(&node);
     node.checkpoint();
-    partition.on_checkpointed();
+    partition.on_expiry_saved();
 
     connect(&partition, StreamId(3), Offset(9));
     assert_eq!(send_first_records(&partition, StreamId(3)), Offset(2));
@@ -52,6 +54,18 @@ fn a_copy_knows_after_a_crash_that_it_may_lack_tombstones() {
     let dirs = TestDirs::new();
     start_with_unfinished_copy(&dirs);
     assert_eq!(save_expired_to(&dirs.start(1)), Offset(9));
+}
+
+#[test]
+fn a_follower_whose_checkpoint_has_preceded_its_manifest_copies_nothing_after_a_crash() {
+    let dirs = TestDirs::new();
+    let node = dirs.start(1);
+    connect(&node.replica(TOPIC), StreamId(1), Offset(9));
+    assert_eq!(save_expired_to(&node), Offset(9));
+
+    let partition = dirs.start(1).replica(TOPIC);
+    connect(&partition, StreamId(1), Offset(9));
+    assert_eq!(send_first_records(&partition, StreamId(1)), Offset(0));
 }
 
 /// The log can be a backup of an unfinished copy, which another leader had sent.
@@ -74,7 +88,7 @@ fn an_unfinished_copy_that_is_elected_forgets_the_expiry_past_its_end() {
     assert_eq!(save_expired_to(&node), Offset(2));
 }
 
-/// The follower may have lost its checkpoint while its topic was no longer compacted.
+/// The follower may be elected, and must then recognise the same logs as outdated.
 #[test]
 fn a_complete_follower_learns_the_offset_of_its_leader() {
     let dirs = TestDirs::new();
@@ -117,9 +131,20 @@ fn a_pass_keeps_the_tombstones_from_its_expiry_limit_on() {
     }
 }
 
-/// Starts a node on which the topic is compacted, and returns the offset below which tombstones may have expired.
+/// Starts a node on which the topic is not compacted, and returns the offset below which tombstones may have expired.
 fn recover_expired_to(dirs: &TestDirs) -> Offset {
-    save_expired_to(&dirs.setup.start(dohle::host::world(), &compacted_image()))
+    save_expired_to(&dirs.start(1))
+}
+
+fn delete_checkpoint(dirs: &TestDirs) {
+    std::fs::remove_file(dirs.path("a").join("checkpoint")).unwrap();
+}
+
+/// Like [`start_with_copy`], but the missing offsets 0 and 1 may have had tombstones.
+fn start_with_missing_tombstones(dirs: &TestDirs) -> Node {
+    let node = start_with_copy(dirs, Offset(4), Offset(4));
+    allow_missing_tombstones(&node);
+    node
 }
 
 /// The later records may be uncommitted. A replica in the ELR can lack those, and must not be emptied.
@@ -133,12 +158,13 @@ fn a_log_without_a_checkpoint_may_lack_tombstones_only_up_to_its_last_gap() {
     }
     flush(&partition);
     node.checkpoint();
+    allow_missing_tombstones(&node);
     compact(&partition);
     for _ in 0..3 {
         partition.produce(vec![batch(0, 1, 200)], Acks::Leader).unwrap();
     }
 
-    std::fs::remove_file(dirs.path("a").join("checkpoint")).unwrap();
+    delete_checkpoint(&dirs);
     assert_eq!(recover_expired_to(&dirs), Offset(5));
 }
 
@@ -146,18 +172,59 @@ fn a_log_without_a_checkpoint_may_lack_tombstones_only_up_to_its_last_gap() {
 #[test]
 fn a_log_without_a_checkpoint_may_lack_tombstones_in_its_last_segment() {
     let dirs = TestDirs::new();
-    start_with_copy(&dirs, Offset(4), Offset(4)).checkpoint();
+    start_with_missing_tombstones(&dirs).checkpoint();
     assert_eq!(recover_expired_to(&dirs), Offset(0));
 
-    std::fs::remove_file(dirs.path("a").join("checkpoint")).unwrap();
+    delete_checkpoint(&dirs);
     assert_eq!(recover_expired_to(&dirs), Offset(2));
+}
+
+/// A search reads all of a log that has no gap, so it must be limited to the logs that need it.
+#[test]
+fn a_log_without_a_checkpoint_is_not_searched_if_its_manifest_rules_out_missing_tombstones() {
+    for (is_manifest_lost, expected) in [(false, Offset(0)), (true, Offset(2))] {
+        let dirs = TestDirs::new();
+        let node = start_with_copy(&dirs, Offset(4), Offset(4));
+        node.checkpoint();
+        if is_manifest_lost {
+            std::fs::remove_file(node.replica(TOPIC).dir().join("partition.metadata")).unwrap();
+            dirs.start(1).checkpoint(); // this start writes a new one
+        }
+        delete_checkpoint(&dirs);
+        assert_eq!(recover_expired_to(&dirs), expected);
+    }
+}
+
+#[test]
+fn a_manifest_does_not_change_during_a_move_and_moves_with_its_log() {
+    let dirs = TestDirs::new();
+    let node = start_with_copy(&dirs, Offset(4), Offset(4));
+    let partition = node.replica(TOPIC);
+    let move_to = |dir: &str, during_move: &dyn Fn()| {
+        let mut relocation = node.log_dirs.start_move(&partition, &dirs.path(dir)).unwrap();
+        during_move();
+        while node.log_dirs.move_step(&mut relocation, 1 << 20).unwrap().is_some() {}
+        node.log_dirs.finish_move(relocation, |error| panic!("{error}"));
+    };
+    let may_lack_tombstones = || {
+        let manifest = std::fs::read_to_string(partition.dir().join("partition.metadata")).unwrap();
+        manifest.contains("tombstones: may be missing\n")
+    };
+
+    move_to("b", &|| assert!(!node.log_dirs.allow_missing_tombstones(&partition).unwrap()));
+    assert!(!may_lack_tombstones());
+
+    std::fs::remove_dir_all(dirs.path("a").join(format!("{NAME}-0"))).unwrap();
+    allow_missing_tombstones(&node);
+    move_to("a", &|| {});
+    assert!(partition.dir().starts_with(dirs.path("a")) && may_lack_tombstones());
 }
 
 /// Such a log looks new, but an operator may have rescued it from a disk that had its checkpoint.
 #[test]
 fn a_log_that_the_last_run_has_created_but_not_listed_may_lack_tombstones() {
     let dirs = TestDirs::new();
-    let node = start_with_copy(&dirs, Offset(4), Offset(4));
+    let node = start_with_missing_tombstones(&dirs);
     let checkpoint = std::fs::read_to_string(dirs.path("a").join("checkpoint")).unwrap();
     assert!(checkpoint.contains(" running ") && !checkpoint.contains(NAME), "{checkpoint}");
 
@@ -167,25 +234,69 @@ fn a_log_that_the_last_run_has_created_but_not_listed_may_lack_tombstones() {
 
 /// If the damage counted as a gap, a follower that has those records would discard them.
 #[test]
-fn a_damaged_log_without_a_checkpoint_opens_only_as_the_last_copy_and_outdates_no_follower() {
-    for is_last_copy in [false, true] {
-        let dirs = TestDirs::new();
-        let (node, partition) = start_with_four_segments(&dirs);
-        node.checkpoint();
-        let first_segment = partition.dir().join(format!("{:020}.log", 0));
-        let size = std::fs::read(&first_segment).unwrap().len();
-        std::fs::write(first_segment, vec![0; size]).unwrap();
-        std::fs::remove_file(dirs.path("a").join("checkpoint")).unwrap();
+fn a_damaged_log_without_a_checkpoint_is_reported_and_outdates_no_follower() {
+    let dirs = TestDirs::new();
+    let (node, partition) = start_with_four_segments(&dirs);
+    allow_missing_tombstones(&node);
+    node.checkpoint();
+    let first_segment = partition.dir().join(format!("{:020}.log", 0));
+    let size = std::fs::read(&first_segment).unwrap().len();
+    std::fs::write(first_segment, vec![0; size]).unwrap();
 
-        let mut assigned = leaderless();
-        if is_last_copy {
-            (assigned.replicas, assigned.state.elr) = ([ME].into(), ReplicaSet::at(0));
+    assert_eq!(recover_damaged_log(&dirs), Offset(0));
+}
+
+/// A follower whose log ends after the damage can continue from there, and would miss a tombstone in a later gap.
+#[test]
+fn a_log_without_a_checkpoint_finds_its_last_gap_whichever_header_is_damaged() {
+    const BASE_OFFSET_BYTE: usize = 7;
+    const MAGIC_BYTE: usize = 16;
+    const COUNT_BYTE: usize = 60;
+    const OFFSETS: [i64; 7] = [0, 1, 2, 5, 6, 7, 8];
+    let record = || batch(0, 1, 5_000); // larger than the index interval, so that each batch has an index entry
+    let position_of = |index: usize, byte: usize| index * record().size() + byte;
+
+    let damages = [
+        ("a header before the gap", position_of(1, MAGIC_BYTE), 0),
+        ("a header after the gap", position_of(5, MAGIC_BYTE), 0),
+        ("a base offset that is too low", position_of(5, BASE_OFFSET_BYTE), 6),
+        ("a base offset that is too high", position_of(5, BASE_OFFSET_BYTE), 8),
+        ("a record count", position_of(5, COUNT_BYTE), 0),
+    ];
+    for (what, position, value) in damages {
+        let dirs = TestDirs::new();
+        let node = dirs.start(1);
+        let partition = node.replica(TOPIC);
+        let mut one_segment = settings();
+        one_segment.log.segment_bytes = position_of(OFFSETS.len(), 0).try_into().unwrap();
+        partition.configure(one_segment, &TargetRole::Wait).unwrap();
+        connect(&partition, StreamId(1), Offset(0));
+        allow_missing_tombstones(&node);
+
+        // Recovery checks the last two segments by itself, so two more follow the one that is damaged.
+        for offset in OFFSETS.into_iter().chain(9..17) {
+            let mut copied = record();
+            copied.assign(Offset(offset), LeaderEpoch(0));
+            let header = DataHeader::new(StreamId(1), LeaderEpoch(0), partition.log_ends().end);
+            partition.on_data(&header, Watermarks::new(Offset(20), Offset(0)), &[copied]).unwrap();
         }
-        let node = dirs.setup.start(dohle::host::world(), &with_compaction(&image_of(TOPIC, NAME, assigned)));
-        if is_last_copy {
-            assert_eq!(save_expired_to(&node), Offset(0));
-        } else {
-            assert!(node.partitions.get(TOPIC, PARTITION).is_none());
-        }
+        node.log_dirs.close_all();
+
+        let segment = partition.dir().join(format!("{:020}.log", 0));
+        let mut bytes = std::fs::read(&segment).unwrap();
+        assert_eq!(bytes.len(), position_of(OFFSETS.len(), 0));
+        bytes[position] = value;
+        std::fs::write(segment, bytes).unwrap();
+        assert_eq!(recover_damaged_log(&dirs), Offset(5), "{what}");
     }
+}
+
+/// Like [`recover_expired_to`], but deletes the checkpoint first, and checks that the log opens as a damaged one.
+fn recover_damaged_log(dirs: &TestDirs) -> Offset {
+    delete_checkpoint(dirs);
+    let node = dirs.start(1);
+    assert_eq!(node.partitions.offline_reason(TOPIC, PARTITION), None);
+    let effects = node.context.effects.next().now_or_never().unwrap();
+    assert!(effects.iter().any(|effect| matches!(effect, PartitionEffect::Damaged(_))));
+    save_expired_to(&node)
 }
