@@ -91,8 +91,8 @@ pub struct Manifest {
     pub state: LogState,
     /// The bootstrap of the cluster that last had the copy as a replica.
     pub last_user: Option<BootstrapId>,
-    /// Whether the copy may lack tombstones or transaction markers that have expired (R16). The checkpoint says up to
-    /// which offset. If it is lost, this shows that the log must be searched, which the topic's settings cannot do,
+    /// Whether the copy may lack tombstones or transaction markers that have expired (R16). The checkpoint has the
+    /// offset. If it is lost, this shows that the log must be searched, which the topic's settings cannot do,
     /// because its compaction may have been switched off.
     pub may_lack_tombstones: bool,
     /// Whether the segments are still as Kafka has written them, and may therefore have gaps between them.

@@ -42,7 +42,7 @@ impl Partition {
     /// Marks this replica as damaged because records are corrupt or gone, and notifies the broker.
     ///
     /// This method does not take the partition lock, so it works whether or not the caller holds it.
-    pub(crate) fn report_loss(&self, reason: impl Display) {
+    pub fn report_loss(&self, reason: impl Display) {
         self.report(Damage::Lost, reason);
     }
 

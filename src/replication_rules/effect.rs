@@ -37,6 +37,8 @@ pub(crate) enum FollowerEffect {
     WarnCommittedTruncated { from: Offset, diverged_at: Offset, high_watermark: Offset },
     /// Warn that the next `RestartAt` discards a log that ends before the leader's `expired_to` (R16).
     WarnOutdated { log_end: Offset, expired_to: Offset },
+    /// Warn that such a log is kept for now and cannot replicate, because the leader's log is damaged (R16).
+    WarnOutdatedLogKept,
     /// Durably raise the log's `expired_to` to this offset, and do not call `open` until that is done (R16).
     SaveExpiry(Offset),
     /// Send the follower's log offsets to the leader. If several `Ack`s are pending, sending the last is enough.
@@ -94,8 +96,9 @@ pub(crate) struct FollowerId {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OpenResponse {
     /// The follower's log is a prefix of the leader's, so the leader starts sending data. Tombstones and transaction
-    /// markers below `expired_to` may be missing from that data (R16).
-    Ok { high_watermark: Offset, log_start: Offset, expired_to: Offset },
+    /// markers below `expired_to` may be missing from that data (R16). If the leader's log `is_damaged`, it may be
+    /// unable to send some records.
+    Ok { high_watermark: Offset, log_start: Offset, expired_to: Offset, is_damaged: bool },
     /// The logs have diverged. They can match only up to the offset at which this epoch ends in the leader's log.
     Diverged(EpochEnd),
     /// The follower's log ends before the leader's log starts.
@@ -117,7 +120,7 @@ pub enum OpenResponse {
 impl OpenResponse {
     /// Creates the acceptance of a leader in whose log nothing has expired.
     pub fn ok(high_watermark: Offset, log_start: Offset) -> Self {
-        Self::Ok { high_watermark, log_start, expired_to: Offset(0) }
+        Self::Ok { high_watermark, log_start, expired_to: Offset(0), is_damaged: false }
     }
 }
 

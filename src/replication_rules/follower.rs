@@ -102,6 +102,8 @@ pub(crate) struct Follower {
     phase: Phase,
     /// How many times in a row the current leader has refused to open a replication stream.
     rejections: u32,
+    /// Whether `FollowerEffect::WarnOutdatedLogKept` has been returned. The retries must not repeat it.
+    has_reported_kept_log: bool,
     /// Whether this log replaces a lost one, and has not been in the ISR yet.
     is_rebuilding: bool,
 }
@@ -138,6 +140,7 @@ impl Follower {
             matched_epoch,
             phase,
             rejections: 0,
+            has_reported_kept_log: false,
             is_rebuilding: false,
         }
     }
@@ -222,6 +225,13 @@ impl Follower {
         }
 
         match response {
+            OpenResponse::Ok { expired_to, is_damaged: true, .. } if self.is_outdated(expired_to) => {
+                // This log may have the only intact copy of some records, and a new copy would stop at the damage.
+                if !std::mem::replace(&mut self.has_reported_kept_log, true) {
+                    effects.push(FollowerEffect::WarnOutdatedLogKept);
+                }
+                self.back_off(MAX_NOT_READY_BACKOFF_MS, effects);
+            }
             OpenResponse::Ok { log_start, expired_to, .. } if self.is_outdated(expired_to) => {
                 // The leader has everything in this log and more committed records, so discarding it loses nothing. A
                 // crash could undo a restart at the log end, so such a log goes back to offset 0 first.

@@ -244,7 +244,8 @@ impl Leader {
         self.reevaluate(now, effects);
 
         let expired_to = epochs.expired_to();
-        OpenResponse::Ok { high_watermark: self.high_watermark, log_start: self.log.log_start, expired_to }
+        let log_start = self.log.log_start;
+        OpenResponse::Ok { high_watermark: self.high_watermark, log_start, expired_to, is_damaged: false }
     }
 
     /// Handles a follower's acknowledgement of its log offsets.

@@ -58,7 +58,8 @@
 //! * **R16.** Each log remembers the highest such offset, and a follower saves its leader's before it copies records
 //!   below it. In each new leader epoch, a follower outside the ISR whose log ends before the leader's offset copies
 //!   the whole log again, because it may no longer get the tombstones and markers that cancel its records. Such a log
-//!   comes from a backup, a repaired disk, an earlier assignment or an interrupted copy (`follower.rs`).
+//!   comes from a backup, a repaired disk, an earlier assignment or an interrupted copy. It is kept while the
+//!   leader knows that its own log is damaged (`follower.rs`).
 //!
 //! # Usage
 //!

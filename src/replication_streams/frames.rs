@@ -98,10 +98,11 @@ pub(super) fn encode_open_result(
     use proto::open_result::Result as Wire;
     let code = |code: proto::RejectionCode| Wire::RejectionCode(code.into());
     let result = match opened {
-        OpenResponse::Ok { high_watermark, log_start, expired_to } => Wire::Accepted(proto::Accepted {
+        OpenResponse::Ok { high_watermark, log_start, expired_to, is_damaged } => Wire::Accepted(proto::Accepted {
             high_watermark: high_watermark.0,
             log_start: log_start.0,
             expired_to: expired_to.0,
+            is_damaged,
             epoch: epochs.iter().map(|entry| entry.epoch.0).collect(),
             epoch_start: epochs.iter().map(|entry| entry.start.0).collect(),
         }),
@@ -126,6 +127,7 @@ pub(super) fn decode_open_result(result: &proto::OpenResult) -> Result<OpenRespo
             high_watermark: decode_offset(accepted.high_watermark)?,
             log_start: decode_offset(accepted.log_start)?,
             expired_to: decode_offset(accepted.expired_to)?,
+            is_damaged: accepted.is_damaged,
         },
         Wire::Diverged(diverged) => OpenResponse::Diverged(EpochEnd {
             epoch: LeaderEpoch(diverged.epoch),

@@ -1,8 +1,8 @@
 //! Finds how far a log has been compacted from its batches, for a log whose checkpoint is lost.
 //!
-//! Damage never counts as a gap, or a follower would discard the only intact copy of those records. The search goes on
-//! where a read can, which is at the next index entry. It may miss a gap before that entry, but so does every follower,
-//! because its read stops at the damage.
+//! Damage does not count as a gap, or a follower would discard the only intact copy of those records. After a damaged
+//! header, the search goes on where a read can, which is at the next index entry. It may miss a gap before that entry,
+//! but no follower can cross such a gap, because its read stops at the damage.
 
 use std::io;
 
@@ -14,6 +14,7 @@ use crate::log::segment::Segment;
 use crate::log::segment::dir::FileKind;
 use crate::log::segment::scan::{BatchDefect, BatchScanner};
 use crate::log::{Log, LogError};
+use crate::record::BatchHeader;
 
 /// The result of [`Log::find_last_gap`].
 #[derive(Default)]
@@ -72,7 +73,7 @@ struct SegmentSearch {
     scanner: BatchScanner,
     base: Offset,
     end: Offset,
-    /// The offset at which the next batch starts unless it follows a gap. It is unknown right after damage.
+    /// The offset at which the next batch starts unless it follows a gap. It is unknown after a damaged header.
     expected: Option<Offset>,
     gap_end: Option<Offset>,
     /// The first defect, and its position in the file.
@@ -108,7 +109,7 @@ impl SegmentSearch {
             if i64::from(header.count) != i64::from(header.last_offset_delta) + 1 {
                 match self.scanner.verify(&header)? {
                     Ok(()) => self.gap_end = Some(header.next_offset()),
-                    Err(defect) => self.on_defect(defect),
+                    Err(defect) => self.on_corrupt_batch(&header, defect)?,
                 }
             }
             self.scanner.skip(&header);
@@ -119,6 +120,15 @@ impl SegmentSearch {
             self.on_defect(BatchDefect::Corrupt(describe_gap(last_end, self.end)));
         }
         Ok(true)
+    }
+
+    /// A read that starts after this batch skips it, so a gap that follows it must still be found.
+    fn on_corrupt_batch(&mut self, header: &BatchHeader, defect: BatchDefect) -> io::Result<()> {
+        self.on_defect(defect);
+        let end_by_count = header.base_offset.plus(i64::from(header.count));
+        let has_wrong_range = self.scanner.next_header(header)?.is_some_and(|next| next.base_offset == end_by_count);
+        self.expected = Some(if has_wrong_range { end_by_count } else { header.next_offset() });
+        Ok(())
     }
 
     fn on_defect(&mut self, defect: BatchDefect) {

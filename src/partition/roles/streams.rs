@@ -79,7 +79,8 @@ impl Partition {
             // The follower does not request records. If it is behind, queue the stream now, because there may be no
             // further append to do so.
             state.notify_followers(self, effects);
-            (OpenResponse::Ok { high_watermark, log_start, expired_to }, state.log.epochs_from(open.log_end))
+            let accepted = OpenResponse::Ok { high_watermark, log_start, expired_to, is_damaged: self.is_damaged() };
+            (accepted, state.log.epochs_from(open.log_end))
         })
     }
 
@@ -436,6 +437,11 @@ impl PartitionInner {
                 event = "log.outdated",
                 topic = %partition.name, partition = %partition.index, %log_end, %expired_to,
                 "copying a compacted log from the start, because tombstones past this copy's end may have expired"
+            ),
+            FollowerEffect::WarnOutdatedLogKept => tracing::warn!(
+                event = "log.outdated_kept",
+                topic = %partition.name, partition = %partition.index,
+                "kept an outdated log, because it may have records that are damaged on the leader. See docs/topics.md"
             ),
             FollowerEffect::SaveExpiry(expired_to) => {
                 self.log.inherit_expiry(expired_to);

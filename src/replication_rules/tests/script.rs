@@ -592,6 +592,7 @@ fn parse_open_response(args: &Args<'_>) -> OpenResponse {
             high_watermark: Offset(args.value_or("hw", 0)),
             log_start,
             expired_to: Offset(args.value_or("expired", 0)),
+            is_damaged: args.has("damaged"),
         },
         "diverged" => OpenResponse::Diverged(EpochEnd {
             epoch: LeaderEpoch(args.value_or("epoch", -1) as i32),
@@ -609,10 +610,10 @@ fn parse_open_response(args: &Args<'_>) -> OpenResponse {
 
 fn opened_text(opened: &OpenResponse) -> String {
     match opened {
-        OpenResponse::Ok { high_watermark, log_start, expired_to: Offset(0) } => {
+        OpenResponse::Ok { high_watermark, log_start, expired_to: Offset(0), .. } => {
             format!("ok hw={high_watermark} start={log_start}")
         }
-        OpenResponse::Ok { high_watermark, log_start, expired_to } => {
+        OpenResponse::Ok { high_watermark, log_start, expired_to, .. } => {
             format!("ok hw={high_watermark} start={log_start} expired={expired_to}")
         }
         OpenResponse::Diverged(end) => format!("diverged epoch={} end={}", end.epoch, end.end),
@@ -640,6 +641,7 @@ fn follower_text(effect: &FollowerEffect) -> String {
         FollowerEffect::WarnCommittedTruncated { from, high_watermark, .. } => {
             format!("warn of {} committed records", high_watermark.0 - from.0)
         }
+        FollowerEffect::WarnOutdatedLogKept => "warn of kept log".to_owned(),
         FollowerEffect::WarnOutdated { .. } => "warn of outdated log".to_owned(),
         FollowerEffect::SaveExpiry(offset) => format!("save expiry {offset}"),
         FollowerEffect::RestartAt { log_start } => format!("restart at {log_start}"),

@@ -651,7 +651,8 @@ fn a_log_from_an_earlier_assignment_is_copied_again_if_later_tombstones_may_have
 
         let acks = Arc::new(AckCounter::default());
         partition.open(StreamId(1), acks.clone()).unwrap();
-        let accepted = OpenResponse::Ok { high_watermark: Offset(70), log_start: Offset(0), expired_to };
+        let accepted =
+            OpenResponse::Ok { high_watermark: Offset(70), log_start: Offset(0), expired_to, is_damaged: false };
         partition.on_opened(StreamId(1), accepted, Vec::new());
         let effects = node.context.effects.next().now_or_never().unwrap_or_default();
         let resets = effects.iter().any(|it| matches!(it, PartitionEffect::ResetLog(_, Offset(0), _)));

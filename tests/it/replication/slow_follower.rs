@@ -155,6 +155,28 @@ fn a_leader_does_not_report_uncommitted_records_as_compacted() {
     });
 }
 
+/// An outdated follower may have the only intact copy of the damaged records, and would otherwise discard it.
+#[test]
+fn a_leader_notifies_its_followers_that_it_is_damaged() {
+    for is_damaged in [false, true] {
+        let cluster = Cluster::new(2);
+        cluster.open(NodeId(1), 0);
+        cluster.elect_on(NodeId(1), 0, 1, 1);
+        if is_damaged {
+            cluster.broker(1).partition(0).report_loss("a batch is corrupt");
+        }
+
+        block_on(async {
+            let mut follower = TestFollower::connect(&cluster, u32::MAX).await;
+            let open = proto::Open { topic_id: TOPIC.0.0.to_vec().into(), leader_epoch: 1, ..Default::default() };
+            follower.sender.try_send(FollowerMessage::Open(open)).unwrap();
+            let LeaderMessage::Open(opened) = follower.next().await else { panic!("the leader should respond first") };
+            let Some(proto::open_result::Result::Accepted(accepted)) = opened.result else { panic!("{opened:?}") };
+            assert_eq!(accepted.is_damaged, is_damaged);
+        });
+    }
+}
+
 /// The least credit that a frame uses while tenants compete.
 const FRAME_CREDIT: u32 = 32 * 1024;
 

@@ -261,7 +261,7 @@ impl LogDirs {
             opened.log.assume_compacted_to(opened.log.active_base());
         }
 
-        match recover_expiry(&mut opened, entry) {
+        match recover_expiry(&mut opened, entry, request.settings.cleanup.compact.is_some()) {
             Ok(()) => {}
             Err(error) if is_last_copy && error.is_damage() => opened.damage = opened.damage.or(Some(error)),
             Err(error) => return Err(error),

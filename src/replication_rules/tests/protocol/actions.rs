@@ -229,6 +229,7 @@ impl World {
                 }
                 FollowerEffect::AllCleanedTo(_)
                 | FollowerEffect::WarnOutdated { .. }
+                | FollowerEffect::WarnOutdatedLogKept
                 | FollowerEffect::SaveExpiry(_) => {
                     unreachable!("these logs are never compacted")
                 }

@@ -12,7 +12,7 @@ fn save_expired_to(node: &Node) -> Offset {
 
 /// Opens a stream to a leader in whose log tombstones below `expired_to` may have expired.
 fn connect(partition: &Arc<Partition>, stream: StreamId, expired_to: Offset) {
-    let accepted = OpenResponse::Ok { high_watermark: Offset(20), log_start: Offset(0), expired_to };
+    let accepted = OpenResponse::Ok { high_watermark: Offset(20), log_start: Offset(0), expired_to, is_damaged: false };
     follow(partition, leadership(LeaderEpoch(0)), stream, accepted);
 }
 
@@ -251,17 +251,20 @@ fn a_damaged_log_without_a_checkpoint_is_reported_and_outdates_no_follower() {
 fn a_log_without_a_checkpoint_finds_its_last_gap_whichever_header_is_damaged() {
     const BASE_OFFSET_BYTE: usize = 7;
     const MAGIC_BYTE: usize = 16;
+    const OFFSET_DELTA_BYTE: usize = 26;
     const COUNT_BYTE: usize = 60;
-    const OFFSETS: [i64; 7] = [0, 1, 2, 5, 6, 7, 8];
-    let record = || batch(0, 1, 5_000); // larger than the index interval, so that each batch has an index entry
-    let position_of = |index: usize, byte: usize| index * record().size() + byte;
+    const OFFSETS: [i64; 8] = [0, 2, 4, 9, 11, 13, 15, 17];
+    let records = || batch(0, 2, 2_500); // larger than the index interval, so that each batch has an index entry
+    let position_of = |index: usize, byte: usize| index * records().size() + byte;
 
     let damages = [
         ("a header before the gap", position_of(1, MAGIC_BYTE), 0),
         ("a header after the gap", position_of(5, MAGIC_BYTE), 0),
-        ("a base offset that is too low", position_of(5, BASE_OFFSET_BYTE), 6),
-        ("a base offset that is too high", position_of(5, BASE_OFFSET_BYTE), 8),
-        ("a record count", position_of(5, COUNT_BYTE), 0),
+        ("a base offset that is too low", position_of(5, BASE_OFFSET_BYTE), 11),
+        ("a base offset that is too high", position_of(5, BASE_OFFSET_BYTE), 15),
+        ("a record count after the gap", position_of(5, COUNT_BYTE), 0),
+        ("a record count right before the gap", position_of(2, COUNT_BYTE), 0),
+        ("an offset range that is too short", position_of(6, OFFSET_DELTA_BYTE), 0),
     ];
     for (what, position, value) in damages {
         let dirs = TestDirs::new();
@@ -274,11 +277,11 @@ fn a_log_without_a_checkpoint_finds_its_last_gap_whichever_header_is_damaged() {
         allow_missing_tombstones(&node);
 
         // Recovery checks the last two segments by itself, so two more follow the one that is damaged.
-        for offset in OFFSETS.into_iter().chain(9..17) {
-            let mut copied = record();
+        for offset in OFFSETS.into_iter().chain((19..37).step_by(2)) {
+            let mut copied = records();
             copied.assign(Offset(offset), LeaderEpoch(0));
             let header = DataHeader::new(StreamId(1), LeaderEpoch(0), partition.log_ends().end);
-            partition.on_data(&header, Watermarks::new(Offset(20), Offset(0)), &[copied]).unwrap();
+            partition.on_data(&header, Watermarks::new(Offset(40), Offset(0)), &[copied]).unwrap();
         }
         node.log_dirs.close_all();
 
@@ -287,7 +290,7 @@ fn a_log_without_a_checkpoint_finds_its_last_gap_whichever_header_is_damaged() {
         assert_eq!(bytes.len(), position_of(OFFSETS.len(), 0));
         bytes[position] = value;
         std::fs::write(segment, bytes).unwrap();
-        assert_eq!(recover_damaged_log(&dirs), Offset(5), "{what}");
+        assert_eq!(recover_damaged_log(&dirs), Offset(9), "{what}");
     }
 }
 
