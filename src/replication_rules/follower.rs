@@ -31,6 +31,10 @@ const MAX_OPEN_BACKOFF_MS: u64 = 50;
 /// The longest delay after `OpenResponse::NotReady`, which can last as long as an outage of the remote store.
 const MAX_NOT_READY_BACKOFF_MS: u64 = 1000;
 
+/// The delay while an outdated log waits for an intact leader. It is long, because a leader starts to send records at
+/// each attempt. A new leader epoch ends it at once.
+const DAMAGED_LEADER_BACKOFF_MS: u64 = 10_000;
+
 /// The partition metadata that a follower needs, including the current leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Leadership {
@@ -102,7 +106,7 @@ pub(crate) struct Follower {
     phase: Phase,
     /// How many times in a row the current leader has refused to open a replication stream.
     rejections: u32,
-    /// Whether `FollowerEffect::WarnOutdatedLogKept` has been returned. The retries must not repeat it.
+    /// Whether `FollowerEffect::WarnOutdatedLogKept` has been returned since the last stream began.
     has_reported_kept_log: bool,
     /// Whether this log replaces a lost one, and has not been in the ISR yet.
     is_rebuilding: bool,
@@ -230,7 +234,7 @@ impl Follower {
                 if !std::mem::replace(&mut self.has_reported_kept_log, true) {
                     effects.push(FollowerEffect::WarnOutdatedLogKept);
                 }
-                self.back_off(MAX_NOT_READY_BACKOFF_MS, effects);
+                self.reopen(DAMAGED_LEADER_BACKOFF_MS, effects);
             }
             OpenResponse::Ok { log_start, expired_to, .. } if self.is_outdated(expired_to) => {
                 // The leader has everything in this log and more committed records, so discarding it loses nothing. A
@@ -248,6 +252,7 @@ impl Follower {
             }
             OpenResponse::Ok { high_watermark, log_start, .. } => {
                 self.rejections = 0;
+                self.has_reported_kept_log = false;
                 self.phase = Phase::Streaming(stream);
                 self.matched_epoch = self.leadership.map(|leadership| leadership.leader_epoch);
                 self.apply_watermarks(Watermarks::new(high_watermark, log_start), effects);

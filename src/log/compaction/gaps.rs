@@ -3,6 +3,9 @@
 //! Damage does not count as a gap, or a follower would discard the only intact copy of those records. After a damaged
 //! header, the search goes on where a read can, which is at the next index entry. It may miss a gap before that entry,
 //! but no follower can cross such a gap, because its read stops at the damage.
+//!
+//! The exception is a batch whose offset range has shrunk. That looks like a gap after it, and counts as one, because
+//! a missed gap could bring deleted keys back.
 
 use std::io;
 
@@ -14,7 +17,6 @@ use crate::log::segment::Segment;
 use crate::log::segment::dir::FileKind;
 use crate::log::segment::scan::{BatchDefect, BatchScanner};
 use crate::log::{Log, LogError};
-use crate::record::BatchHeader;
 
 /// The result of [`Log::find_last_gap`].
 #[derive(Default)]
@@ -102,16 +104,18 @@ impl SegmentSearch {
             if self.expected.is_some_and(|expected| expected < header.base_offset) {
                 self.gap_end = Some(header.base_offset);
             }
-            self.expected = Some(header.next_offset());
 
             // A batch keeps its offset range when compaction removes some of its records. Damage to the count or to
             // the range looks the same, so the checksum decides.
             if i64::from(header.count) != i64::from(header.last_offset_delta) + 1 {
                 match self.scanner.verify(&header)? {
                     Ok(()) => self.gap_end = Some(header.next_offset()),
-                    Err(defect) => self.on_corrupt_batch(&header, defect)?,
+                    Err(defect) => self.on_defect(defect),
                 }
             }
+
+            // A read that starts after a corrupt batch skips it, so a gap that follows such a batch must be found too.
+            self.expected = Some(header.next_offset());
             self.scanner.skip(&header);
         }
 
@@ -120,15 +124,6 @@ impl SegmentSearch {
             self.on_defect(BatchDefect::Corrupt(describe_gap(last_end, self.end)));
         }
         Ok(true)
-    }
-
-    /// A read that starts after this batch skips it, so a gap that follows it must still be found.
-    fn on_corrupt_batch(&mut self, header: &BatchHeader, defect: BatchDefect) -> io::Result<()> {
-        self.on_defect(defect);
-        let end_by_count = header.base_offset.plus(i64::from(header.count));
-        let has_wrong_range = self.scanner.next_header(header)?.is_some_and(|next| next.base_offset == end_by_count);
-        self.expected = Some(if has_wrong_range { end_by_count } else { header.next_offset() });
-        Ok(())
     }
 
     fn on_defect(&mut self, defect: BatchDefect) {

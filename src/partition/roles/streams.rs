@@ -255,23 +255,23 @@ impl Partition {
     }
 
     /// Handles the leader's response to an `Open`. `epochs` lists the leader epochs of the records that will follow.
-    pub fn on_opened(self: &Arc<Self>, stream: StreamId, opened: OpenResponse, epochs: Vec<EpochStart>) {
+    /// Returns whether this replica now accepts records on the stream.
+    pub fn on_opened(self: &Arc<Self>, stream: StreamId, opened: OpenResponse, epochs: Vec<EpochStart>) -> bool {
         self.with_state(|state, _| {
-            if let Role::Following(follower) = &mut state.role {
-                let high_watermark = follower.core.high_watermark();
-                follower.core.on_opened(stream, opened, &LogEpochs(&state.log), &mut follower.effects);
+            let Role::Following(follower) = &mut state.role else { return false };
+            let high_watermark = follower.core.high_watermark();
+            follower.core.on_opened(stream, opened, &LogEpochs(&state.log), &mut follower.effects);
 
-                // The response may be a rejection, or belong to an older stream. It describes the next records only if
-                // this stream is now running.
-                if let OpenResponse::Ok { expired_to, .. } = opened
-                    && follower.core.is_streaming_on(stream)
-                {
-                    state.log.inherit_expiry(expired_to);
-                    state.log.expect_epochs(epochs);
-                    state.log.store_epochs_if_needed(high_watermark);
-                }
+            // The response may be a rejection, or belong to an older stream. It describes the next records only if this
+            // stream is now running.
+            let is_streaming = follower.core.is_streaming_on(stream);
+            if is_streaming && let OpenResponse::Ok { expired_to, .. } = opened {
+                state.log.inherit_expiry(expired_to);
+                state.log.expect_epochs(epochs);
+                state.log.store_epochs_if_needed(high_watermark);
             }
-        });
+            is_streaming
+        })
     }
 
     /// Lets a follower replicate again after a [`PartitionEffect::SaveExpiry`] is done.

@@ -198,8 +198,12 @@ impl LeaderConnection {
             OpenResponse::Ok { .. } => self.streams.get(&result.handle).cloned(),
             _ => self.close(result.handle, false),
         };
-        if let Some((stream, partition)) = found {
-            partition.on_opened(stream, opened, epochs);
+
+        // A leader that has accepted the stream would go on sending its log, even if the replica drops every record.
+        if let Some((stream, partition)) = found
+            && !partition.on_opened(stream, opened, epochs)
+        {
+            self.close(result.handle, true);
         }
         Ok(())
     }

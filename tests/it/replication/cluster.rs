@@ -79,6 +79,8 @@ pub struct BrokerParts {
     pub truncated: AtomicUsize,
     /// While set, flushes are queued instead of run.
     pub is_disk_blocked: AtomicBool,
+    /// Whether the test damages a replica on purpose.
+    pub expects_damage: AtomicBool,
     queued_flushes: Mutex<Vec<Arc<Partition>>>,
 }
 
@@ -345,11 +347,12 @@ impl Broker {
     }
 }
 
-/// Makes a partition follow a leader, opens `stream` to it, and delivers its response.
-pub fn follow(partition: &Arc<Partition>, leadership: Leadership, stream: StreamId, response: OpenResponse) {
+/// Makes a partition follow a leader, opens `stream` to it, and delivers its response. Returns whether the partition
+/// accepts records on that stream.
+pub fn follow(partition: &Arc<Partition>, leadership: Leadership, stream: StreamId, response: OpenResponse) -> bool {
     partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
     partition.open(stream, Arc::new(AckCounter::default())).expect("the follower should open a stream");
-    partition.on_opened(stream, response, Vec::new());
+    partition.on_opened(stream, response, Vec::new())
 }
 
 pub fn batch(index: i32, records: usize, bytes: usize) -> Batch {
@@ -397,9 +400,19 @@ impl BrokerParts {
         };
         let port = PeerPort::open(&world, listener, services, Default::default());
         std::mem::forget(port); // keep the port open until the runtime shuts down
-        let (reopened, truncated, is_disk_blocked, queued_flushes) = Default::default();
-        let parts =
-            Self { context, reactor, view, leading, following, reopened, truncated, is_disk_blocked, queued_flushes };
+        let (reopened, truncated, is_disk_blocked, expects_damage, queued_flushes) = Default::default();
+        let parts = Self {
+            context,
+            reactor,
+            view,
+            leading,
+            following,
+            reopened,
+            truncated,
+            is_disk_blocked,
+            expects_damage,
+            queued_flushes,
+        };
         (Arc::new(parts), address)
     }
 
@@ -440,6 +453,7 @@ impl BrokerParts {
             PartitionEffect::DiskFull(_) => panic!("the test machine's disk is full"),
             PartitionEffect::DiskFailed(_, cause) => panic!("the test machine's disk failed: {cause}"),
             PartitionEffect::LogFailed(_, cause) => panic!("unexpected log failure: {cause}"),
+            PartitionEffect::Damaged(_) if self.expects_damage.load(Ordering::Relaxed) => {}
             PartitionEffect::Damaged(partition) => panic!("unexpected damage of partition {}", partition.index),
             PartitionEffect::Fault(_, fault) => panic!("unexpected replica fault: {fault}"),
         }

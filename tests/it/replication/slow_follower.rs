@@ -1,5 +1,6 @@
 //! Tests what a leader sends, mostly to a follower that reads slowly. The follower uses tonic's generated client.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dohle::base::ids::{LeaderEpoch, NodeId, Offset};
@@ -163,6 +164,7 @@ fn a_leader_notifies_its_followers_that_it_is_damaged() {
         cluster.open(NodeId(1), 0);
         cluster.elect_on(NodeId(1), 0, 1, 1);
         if is_damaged {
+            cluster.broker(1).parts().expects_damage.store(true, Ordering::Relaxed);
             cluster.broker(1).partition(0).report_loss("a batch is corrupt");
         }
 

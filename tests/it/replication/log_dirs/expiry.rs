@@ -79,6 +79,18 @@ fn an_unfinished_copy_starts_again_after_a_restart() {
     assert!(take_effects(&node).iter().any(|effect| matches!(effect, PartitionEffect::ResetLog(..))));
 }
 
+#[test]
+fn an_outdated_log_is_kept_and_refuses_the_stream_of_a_damaged_leader() {
+    let dirs = TestDirs::new();
+    start_with_unfinished_copy(&dirs).checkpoint();
+
+    let node = dirs.start(1);
+    let expired_to = Offset(9);
+    let accepted = OpenResponse::Ok { high_watermark: Offset(20), log_start: Offset(0), expired_to, is_damaged: true };
+    assert!(!follow(&node.replica(TOPIC), leadership(LeaderEpoch(0)), StreamId(1), accepted));
+    assert!(!take_effects(&node).iter().any(|effect| matches!(effect, PartitionEffect::ResetLog(..))));
+}
+
 /// The new leader's own records take the later offsets, and a follower that lacks some of them is not outdated.
 #[test]
 fn an_unfinished_copy_that_is_elected_forgets_the_expiry_past_its_end() {
@@ -251,7 +263,6 @@ fn a_damaged_log_without_a_checkpoint_is_reported_and_outdates_no_follower() {
 fn a_log_without_a_checkpoint_finds_its_last_gap_whichever_header_is_damaged() {
     const BASE_OFFSET_BYTE: usize = 7;
     const MAGIC_BYTE: usize = 16;
-    const OFFSET_DELTA_BYTE: usize = 26;
     const COUNT_BYTE: usize = 60;
     const OFFSETS: [i64; 8] = [0, 2, 4, 9, 11, 13, 15, 17];
     let records = || batch(0, 2, 2_500); // larger than the index interval, so that each batch has an index entry
@@ -264,7 +275,7 @@ fn a_log_without_a_checkpoint_finds_its_last_gap_whichever_header_is_damaged() {
         ("a base offset that is too high", position_of(5, BASE_OFFSET_BYTE), 15),
         ("a record count after the gap", position_of(5, COUNT_BYTE), 0),
         ("a record count right before the gap", position_of(2, COUNT_BYTE), 0),
-        ("an offset range that is too short", position_of(6, OFFSET_DELTA_BYTE), 0),
+        ("a record count that seems to fill the gap", position_of(2, COUNT_BYTE), 5),
     ];
     for (what, position, value) in damages {
         let dirs = TestDirs::new();
